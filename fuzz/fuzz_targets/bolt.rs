@@ -3,7 +3,7 @@
 #![no_main]
 
 use etcd_file::bolt::BoltFile;
-use etcd_file::check::{FileOrigin, check};
+use etcd_file::check::{DatabaseFileKind, check};
 use etcd_file::mvcc::hash_kv;
 use etcd_lifeboat_fuzz::{fix_checksums, scratch};
 use libfuzzer_sys::fuzz_target;
@@ -12,13 +12,13 @@ use std::ops::ControlFlow;
 fuzz_target!(|data: &[u8]| {
     let mut file = data.to_vec();
     fix_checksums(&mut file);
-    for origin in [FileOrigin::Snapshot, FileOrigin::Database] {
+    for origin in [DatabaseFileKind::Snapshot, DatabaseFileKind::Database] {
         let mut done = 0;
         let checked = check(&file, origin, &scratch, &mut |bytes| {
             done += bytes;
             ControlFlow::Continue(())
         });
-        let checked = checked.expect("memory can always be read");
+        let checked = checked.expect("in-memory reads cannot fail");
         assert!(done <= file.len() as u64, "more pages than the file has");
         if checked.structure.errors() > 0 {
             return;

@@ -1,10 +1,10 @@
 //! Fuzzes schedules: the next due time must be in the future, and the last one must not be.
 #![no_main]
 
-use policy::schedule::cron::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use libfuzzer_sys::fuzz_target;
+use policy::schedule::cron::Schedule;
 
 const ZONES: [&str; 6] = [
     "UTC",
@@ -21,12 +21,16 @@ fuzz_target!(|data: &str| {
     let (Some(second), Some(zone)) = (chars.next(), chars.next()) else {
         return;
     };
-    let (second, zone, text) = (i64::from(second as u32) * 3_599, zone as usize, chars.as_str());
+    let (second, zone, text) = (
+        i64::from(second as u32) * 3_599,
+        zone as usize,
+        chars.as_str(),
+    );
     let Ok(schedule) = Schedule::parse(text) else {
         return;
     };
-    let zone = TimeZone::get(ZONES[zone % ZONES.len()]).expect("a zone");
-    let at = Timestamp::from_second(second).expect("a time");
+    let zone = TimeZone::get(ZONES[zone % ZONES.len()]).expect("valid time zone");
+    let at = Timestamp::from_second(second).expect("valid timestamp");
     if let Some(next) = schedule.next_after(at, &zone) {
         assert!(next > at);
     }

@@ -1,7 +1,7 @@
 //! Fuzzes reading a database and its WAL: any keyspace that can be read must equal itself.
 #![no_main]
 
-use etcd_file::keyspace::{LiveKeys, ReplayOutcome, ValueFingerprinter, compare, read, replay};
+use etcd_file::keyspace::{LiveKeys, ValueFingerprinter, WalReplayOutcome, compare, read, replay};
 use etcd_file::raft::WalSegment;
 use etcd_lifeboat_fuzz::{fix_checksums, scratch};
 use libfuzzer_sys::fuzz_target;
@@ -65,7 +65,7 @@ fuzz_target!(|data: &[u8]| {
         name: "0000000000000000-0000000000000000.wal".into(),
         bytes: &log,
     }];
-    let nothing = ReplayOutcome::default();
+    let nothing = WalReplayOutcome::default();
     let replayed = replay(&file, &keys, &segments, &mut fingerprints, &scratch);
     for log in [Some(&nothing), replayed.as_ref().ok()]
         .into_iter()
@@ -75,8 +75,8 @@ fuzz_target!(|data: &[u8]| {
         let mut other = LiveKeys::new(&keys, log);
         let mut last = None;
         let mut count = 0;
-        while let Some(key) = one.next().expect("memory can be read") {
-            assert!(last.as_ref() < Some(&key.key), "the keys are in order");
+        while let Some(key) = one.next().expect("in-memory reads cannot fail") {
+            assert!(last.as_ref() < Some(&key.key), "keys are out of order");
             last = Some(key.key);
             count += 1;
         }

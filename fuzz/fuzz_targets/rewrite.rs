@@ -5,7 +5,7 @@ use etcd_file::FileAccessError;
 use etcd_file::bolt::{BoltFile, BoltRewrite, BucketEntries, BucketEntry, BucketVisitor, check};
 use etcd_file::finding::Findings;
 use etcd_file::membership::MemberIdentity;
-use etcd_file::new_cluster::{ClusterChanges, apply_cluster_changes, read_database_info};
+use etcd_file::new_cluster::{NewClusterOptions, apply_cluster_changes, read_database_info};
 use etcd_lifeboat_fuzz::fix_checksums;
 use libfuzzer_sys::fuzz_target;
 use std::ops::ControlFlow;
@@ -43,7 +43,7 @@ fuzz_target!(|data: &[u8]| {
     let before: Option<BucketEntries> = rewrite.read(b"lease").ok();
     let keys: Option<BucketEntries> = rewrite.read(b"key").ok();
     let members = vec![MemberIdentity::new("a", vec!["http://a:1".into()], "t")];
-    let changes = ClusterChanges {
+    let changes = NewClusterOptions {
         members: Some(members),
         revision: Some(1 << 60),
     };
@@ -60,15 +60,15 @@ fuzz_target!(|data: &[u8]| {
         return;
     }
     assert_eq!(errors(&changed), Some(0), "the changed file is corrupt");
-    let bolt = BoltFile::open(&changed).expect("it was written");
-    let rewrite = BoltRewrite::new(&bolt).expect("it was written");
+    let bolt = BoltFile::open(&changed).expect("rewritten file should be readable");
+    let rewrite = BoltRewrite::new(&bolt).expect("rewritten file should be readable");
     assert_eq!(rewrite.read(b"lease").ok(), before);
     if let Some(mut keys) = keys {
         let (last, value) = rewrite
             .read(b"key")
-            .expect("it was written")
+            .expect("rewritten file should be readable")
             .pop_last()
-            .expect("the bump");
+            .expect("revision bump should succeed");
         keys.insert(last, value);
         assert_eq!(rewrite.read(b"key").ok(), Some(keys));
     }

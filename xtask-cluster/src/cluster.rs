@@ -28,7 +28,7 @@ const KUBELETS_UP_WITHIN: Duration = Duration::from_secs(600);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Which cluster; several can be there side by side
+    /// Cluster name; several clusters can run side by side
     #[arg(long, global = true, default_value = "default")]
     name: String,
     #[command(subcommand)]
@@ -37,54 +37,54 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// Start one
+    /// Start a cluster
     Up(DevClusterArgs),
-    /// End it, and remove everything of it
+    /// Stop the cluster and delete all of its data
     Down,
-    /// Say how each part of it is
+    /// Show the status of each component
     Status,
-    /// Print what makes a shell's kubectl speak to it: eval "$(cargo xtask cluster env)"
+    /// Print shell exports that point kubectl at the cluster: eval "$(cargo xtask cluster env)"
     Env,
     /// Run a command in a node of a cluster with kubelets
     Node {
-        /// Such as node2
+        /// Node name, such as node2
         node: String,
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         command: Vec<String>,
     },
-    /// Run kubectl, with all rights
+    /// Run kubectl as a cluster administrator
     Kubectl {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Run a program of this machine that reaches the API server: KUBECONFIG is set
+    /// Run a local command with access to the API server and KUBECONFIG set
     Exec {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         command: Vec<String>,
     },
-    /// Break a part of it, or mend it
+    /// Inject a fault into a component, or recover it
     Fault {
-        /// What to do
+        /// Action to perform
         fault: FaultName,
-        /// kube-apiserver, kube-controller-manager, kube-scheduler, etcd/NODE, node/NODE; to cut off also
-        /// kubelet/NODE, pods/NODE, outside. With kubelets: node/NODE, disk/NODE, kubelet/NODE, containerd/NODE,
-        /// CONTAINER/NODE
+        /// Target: kube-apiserver, kube-controller-manager, kube-scheduler, etcd/NODE or node/NODE.
+        /// Network partitions also accept kubelet/NODE, pods/NODE, outside. With kubelets:
+        /// node/NODE, disk/NODE, kubelet/NODE, containerd/NODE, CONTAINER/NODE
         part: String,
     },
     /// Add a control-plane node to a cluster with kubelets
     Join,
-    /// Make all watches be told that what they know is too old
+    /// Expire all watches with a "resource version too old" error
     ExpireWatches,
-    /// Write to an object, over and over, beside whoever else does
+    /// Patch an object repeatedly, competing with its other writers
     Conflict {
-        /// apps/v1
+        /// API version, such as apps/v1
         api_version: String,
-        /// DaemonSet
+        /// Kind, such as DaemonSet
         kind: String,
         object: String,
         #[arg(short, long)]
         namespace: Option<String>,
-        /// What is merged into it; $N is another number each time
+        /// Merge patch to apply; $N is replaced with a different number each time
         #[arg(
             long,
             default_value = r#"{"metadata":{"annotations":{"lifeboat.test/conflict":"$N"}}}"#
@@ -93,7 +93,8 @@ enum What {
         #[arg(long, default_value = "30")]
         seconds: u64,
     },
-    /// Measure what backups cost node1 of a cluster with kubelets, and what etcd and the API server notice of them
+    /// Measure the resource usage of backups on node1 of a cluster with kubelets, and their impact
+    /// on etcd and the API server
     Measure(measure::Args),
     /// Watch the pods of a cluster for 45 minutes, and count their restarts
     Stability(stability::Args),
@@ -111,7 +112,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
             place.ask(&Request::Down)?;
             // The holder releases its lock once the cluster is torn down.
             File::create(&place.lock)?.lock()?;
-            println!("cluster {} is gone", args.name);
+            println!("cluster {} deleted", args.name);
             Ok(())
         }
         What::Status => place.ask(&Request::Status),
@@ -131,12 +132,15 @@ pub(crate) fn run(args: Args) -> Result<()> {
             Err(exec(&place, &state.kubectl, &args)?).context("run kubectl")
         }
         What::Exec { command } => {
-            let (program, args) = command.split_first().context("a command")?;
+            let (program, args) = command.split_first().context("no command given")?;
             Err(exec(&place, Path::new(program), args)?).with_context(|| program.clone())
         }
         What::Measure(args) => {
             let way = place.answer(&Request::WayToApiServer)?;
-            let (pid, kubeconfig) = way.trim().split_once(' ').context("a process and a file")?;
+            let (pid, kubeconfig) = way
+                .trim()
+                .split_once(' ')
+                .context("expected PID and path")?;
             match args.node_process {
                 Some(pid) => measure::run(&args, pid, Path::new(kubeconfig)),
                 None => {
@@ -148,7 +152,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
                         "measure".into(),
                     ];
                     let words = [&words[..], &args.to_args(pid)].concat();
-                    Err(exec(&place, &again, &words)?).context("run it in the network of the node")
+                    Err(exec(&place, &again, &words)?).context("enter the node's network namespace")
                 }
             }
         }
@@ -156,8 +160,10 @@ pub(crate) fn run(args: Args) -> Result<()> {
             let state = place.state()?;
             let mut command = if state.kubelets {
                 let way = place.answer(&Request::WayToApiServer)?;
-                let (pid, kubeconfig) =
-                    way.trim().split_once(' ').context("a process and a file")?;
+                let (pid, kubeconfig) = way
+                    .trim()
+                    .split_once(' ')
+                    .context("expected PID and path")?;
                 command_in_network(pid.parse()?, Path::new(kubeconfig), &state.kubectl)
             } else {
                 let mut command = Command::new(&state.kubectl);
@@ -183,7 +189,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
                 namespace: namespace.as_deref(),
                 name: &object,
             };
-            let patch = serde_json::from_str(&patch).context("--patch is no JSON")?;
+            let patch = serde_json::from_str(&patch).context("--patch is not valid JSON")?;
             conflict(&place, &object, &patch, Duration::from_secs(seconds))
         }
     }
@@ -193,7 +199,7 @@ fn up(name: &str, place: &HolderFiles, make: &DevClusterArgs) -> Result<()> {
     let lock = File::create(&place.lock)?;
     ensure!(
         lock.try_lock().is_ok(),
-        "cluster {name} is up: `cargo xtask cluster down --name {name}` ends it"
+        "cluster {name} is already running: stop it with `cargo xtask cluster down --name {name}`"
     );
     drop(lock);
     let mut up_within = UP_WITHIN;
@@ -224,11 +230,11 @@ fn up(name: &str, place: &HolderFiles, make: &DevClusterArgs) -> Result<()> {
     while !place.state.exists() {
         if let Some(status) = holder.try_wait()? {
             let log = std::fs::read_to_string(&place.log)?;
-            bail!("it did not start ({status}):\n{log}");
+            bail!("the cluster failed to start ({status}):\n{log}");
         }
         ensure!(
             Instant::now() < deadline,
-            "it did not start: {}",
+            "the cluster failed to start: {}",
             place.log.display()
         );
         std::thread::sleep(Duration::from_millis(50));
@@ -261,7 +267,10 @@ fn exec(place: &HolderFiles, program: &Path, args: &[String]) -> Result<std::io:
             .exec());
     }
     let way = place.answer(&Request::WayToApiServer)?;
-    let (pid, kubeconfig) = way.trim().split_once(' ').context("a process and a file")?;
+    let (pid, kubeconfig) = way
+        .trim()
+        .split_once(' ')
+        .context("expected PID and path")?;
     let mut command = command_in_network(pid.parse()?, Path::new(kubeconfig), program);
     Ok(command.args(args).exec())
 }
@@ -271,7 +280,7 @@ fn options(make: &DevClusterArgs) -> Result<TestClusterOptions> {
     let version = kubernetes_version(make)?;
     control_plane::provide(version)?;
     if let Err(error) = kubernetes::provide_tools() {
-        eprintln!("no kubectl logs and exec: {error:#}");
+        eprintln!("kubectl logs and exec are unavailable: {error:#}");
     }
     let mut images = FakeImageStore::default();
     for (name, program) in make.images()? {
@@ -279,12 +288,12 @@ fn options(make: &DevClusterArgs) -> Result<TestClusterOptions> {
     }
     ensure!(
         (1..=7).contains(&make.nodes),
-        "--nodes {}: 1 to 7",
+        "--nodes {}: must be between 1 and 7",
         make.nodes
     );
     Ok(TestClusterOptions {
         nodes: make.nodes,
-        kubernetes: binaries::find(version).context("no Kubernetes")?,
+        kubernetes: binaries::find(version).context("Kubernetes binaries not found")?,
         etcd: etcd_of(make)?,
         openshift: make.openshift.then_some(OpenShiftFlavor {
             upstream_backups: make.upstream_backups,
@@ -297,7 +306,8 @@ fn options(make: &DevClusterArgs) -> Result<TestClusterOptions> {
 /// Runs a cluster until a `Down` request arrives.
 fn hold(place: &HolderFiles, make: &DevClusterArgs) -> Result<()> {
     let lock = File::create(&place.lock)?;
-    lock.try_lock().context("another process holds it")?;
+    lock.try_lock()
+        .context("the cluster is locked by another process")?;
     if make.kubelets {
         return kubelets::hold(place, make);
     }
@@ -333,7 +343,7 @@ fn answer(cluster: &mut TestCluster, request: Request) -> Answer {
         }
         Request::ExpireWatches => cluster.expire_watches().map(|()| String::new()),
         Request::Enter { .. } | Request::WayToApiServer | Request::Join => {
-            Err("that is for clusters with kubelets: `cluster up --kubelets`".into())
+            Err("this requires a cluster with kubelets: `cluster up --kubelets`".into())
         }
     }
 }

@@ -36,12 +36,12 @@ pub(crate) fn provide(version: KubernetesMinorVersion) -> Result<()> {
     )?;
     ensure!(
         in_dir(staging.path(), version).is_some(),
-        "what was built is no Kubernetes {version}"
+        "the build did not produce Kubernetes {version}"
     );
     let place = cache.join(version.to_string());
     if place.exists() {
         bail!(
-            "{} is there, and is no Kubernetes {version}: remove it",
+            "{} exists but does not contain Kubernetes {version}: remove it",
             place.display()
         );
     }
@@ -59,7 +59,7 @@ pub(crate) fn full_version(version: KubernetesMinorVersion) -> Result<String> {
         "{{.Version}}",
         "k8s.io/kubernetes",
     ]))
-    .context("Go 1.26 or newer is needed")?;
+    .context("Go 1.26 or newer is required")?;
     Ok(printed.trim().to_string())
 }
 

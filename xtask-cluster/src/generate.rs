@@ -2,8 +2,8 @@
 
 use crate::reference::{reference, reports};
 use anyhow::{Context, Result, ensure};
+use operator::install::kyverno_exceptions::{KyvernoPolicyKind, kyverno_exceptions};
 use operator::install::manifests::{InstallOptions, InstallTarget, all};
-use operator::install::policy_exceptions::{KyvernoPolicyKind, kyverno_exceptions};
 use serde_json::Value;
 use xtask::command::root;
 

@@ -16,7 +16,7 @@ pub(crate) enum FaultName {
     Freeze,
     Thaw,
     Cut,
-    /// Also frees a disk that was filled
+    /// Also frees the space on a filled disk
     Heal,
     Fill,
     MakeReadOnly,
@@ -84,7 +84,7 @@ impl HolderFiles {
         let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
         ensure!(
             !name.is_empty() && name.chars().all(plain),
-            "--name {name:?}: letters, digits and dashes only"
+            "--name {name:?}: must contain only letters, digits and dashes"
         );
         let dir = etcd_binaries::cache_dir().with_file_name("clusters");
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
@@ -99,7 +99,7 @@ impl HolderFiles {
 
     pub(crate) fn state(&self) -> Result<State> {
         let text = std::fs::read(&self.state)
-            .context("there is no such cluster: `cargo xtask cluster up`")?;
+            .context("cluster not found: run `cargo xtask cluster up`")?;
         Ok(serde_json::from_slice(&text)?)
     }
 
@@ -111,11 +111,11 @@ impl HolderFiles {
 
     pub(crate) fn answer(&self, request: &Request) -> Result<String> {
         let mut stream = UnixStream::connect(&self.socket)
-            .context("there is no such cluster: `cargo xtask cluster up`")?;
+            .context("cluster not found: run `cargo xtask cluster up`")?;
         writeln!(stream, "{}", serde_json::to_string(request)?)?;
         let mut answer = String::new();
         BufReader::new(stream).read_line(&mut answer)?;
-        let answer: Answer = serde_json::from_str(&answer).context("the cluster ended")?;
+        let answer: Answer = serde_json::from_str(&answer).context("the cluster has stopped")?;
         answer.map_err(anyhow::Error::msg)
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn provide(
     etcd: &EtcdInstallation,
 ) -> Result<NodeKit> {
     control_plane::provide(kubernetes)?;
-    let binaries = find(kubernetes).context("the programs of the control plane are missing")?;
+    let binaries = find(kubernetes).context("control-plane binaries not found")?;
     let version = control_plane::full_version(kubernetes)?;
     let kit = NodeKit::for_versions(&version, &etcd_version(etcd)?);
     let place = kit.dir.clone();
@@ -66,7 +66,7 @@ fn etcd_version(etcd: &EtcdInstallation) -> Result<String> {
     let line = printed.lines().next().unwrap_or_default();
     let version = line.strip_prefix("etcd Version: ");
     Ok(version
-        .context("etcd does not print its version")?
+        .context("etcd did not print its version")?
         .trim()
         .to_string()
         + "-0")
@@ -108,7 +108,7 @@ fn runtime() -> Result<PathBuf> {
             .args(["-qq", "-o", "APT::Sandbox::User=root", "download"])
             .args(PACKAGES),
     )
-    .context("get packages of Debian")?;
+    .context("download Debian packages")?;
     for entry in std::fs::read_dir(&packages)? {
         let path = entry?.path();
         run_command(Command::new("dpkg").arg("-x").arg(path).arg(to("debian")?))?;

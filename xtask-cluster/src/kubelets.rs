@@ -37,7 +37,7 @@ pub(crate) fn hold(place: &HolderFiles, make: &DevClusterArgs) -> Result<()> {
     }
     let nodes = cluster.nodes().iter();
     let kubectl = binaries::find(version)
-        .context("no Kubernetes")?
+        .context("Kubernetes binaries not found")?
         .program("kubectl");
     let state = State {
         kubeconfig: cluster.dir().join("kubeconfig-node1"),
@@ -61,15 +61,15 @@ fn answer(cluster: &mut KubeadmCluster, request: Request) -> Answer {
         Request::Fault { fault, part } => {
             cluster.fault(fault.fault(), &part).map(|()| String::new())
         }
-        Request::ExpireWatches => Err("watches of a cluster with kubelets stay".into()),
+        Request::ExpireWatches => Err("cannot expire watches in a cluster with kubelets".into()),
         Request::Enter { node } => {
             let pid = cluster.node(&node)?.first_process();
             pid.map(|pid| pid.to_string())
-                .ok_or_else(|| format!("{node} is switched off"))
+                .ok_or_else(|| format!("{node} is powered off"))
         }
         Request::WayToApiServer => {
             let on = cluster.nodes().iter().find(|node| node.is_on());
-            let (pid, kubeconfig) = cluster.api_access(on.ok_or("all nodes are switched off")?)?;
+            let (pid, kubeconfig) = cluster.api_access(on.ok_or("all nodes are powered off")?)?;
             Ok(format!("{pid} {}", kubeconfig.display()))
         }
         Request::Join => {

@@ -13,7 +13,7 @@ use xtask::etcd;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Also the older versions, each of which takes as long again
+    /// Also build the older versions; each takes as long as the newest
     #[arg(long)]
     all: bool,
 }
@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     for version in versions {
         let start = Instant::now();
         control_plane::provide(*version)?;
-        let binaries = find(*version).context("what was built is not found")?;
+        let binaries = find(*version).context("binaries not found after the build")?;
         let seconds = start.elapsed().as_secs();
         println!(
             "Kubernetes {version}: {} ({seconds} s)",
@@ -39,7 +39,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let start = Instant::now();
         let kit = kit::provide(*version, &etcd)?;
         let seconds = start.elapsed().as_secs();
-        println!("nodes with it: {} ({seconds} s)", kit.dir.display());
+        println!(
+            "node binaries and images: {} ({seconds} s)",
+            kit.dir.display()
+        );
     }
     Ok(())
 }
@@ -90,14 +93,14 @@ pub(crate) fn provide_tools() -> Result<()> {
     provide_etcd_alerts()
 }
 
-/// Downloads the Go module that a folder below `xtask` pins, and returns its directory.
+/// Downloads the Go module that a directory below `xtask` pins, and returns its directory.
 fn download_module(folder: &str, module: &str) -> Result<String> {
     let mut go = Command::new("go");
     go.current_dir(root().join("xtask").join(folder));
     let printed = output(go.args(["mod", "download", "-json", module]))?;
     let module: serde_json::Value = serde_json::from_str(&printed)?;
     let dir = module.get("Dir").and_then(serde_json::Value::as_str);
-    Ok(dir.context("the module has no folder")?.into())
+    Ok(dir.context("the module has no directory")?.into())
 }
 
 /// Renders the alerts of etcd's mixin. Without jsonnet, the tests that need them are skipped.
@@ -105,7 +108,7 @@ fn provide_etcd_alerts() -> Result<()> {
     const ALERTS: &str =
         "((import 'config.libsonnet') + (import 'alerts/alerts.libsonnet')).prometheusAlerts";
     if Command::new("jsonnet").arg("--version").output().is_err() {
-        println!("cannot render etcd's alerts: install Debian's jsonnet");
+        println!("cannot render etcd's alerts: install Debian package jsonnet");
         return Ok(());
     }
     let dir = download_module("etcd/mixin", "go.etcd.io/etcd/v3")?;
@@ -135,7 +138,7 @@ fn provide_registry() -> Result<()> {
     if place.exists() {
         return Ok(());
     }
-    let cache = place.parent().context("a cache")?;
+    let cache = place.parent().context("no cache directory")?;
     std::fs::create_dir_all(cache).with_context(|| cache.display().to_string())?;
     let staging = tempfile::tempdir_in(cache)?;
     let download = [
@@ -147,7 +150,7 @@ fn provide_registry() -> Result<()> {
     ];
     let dir = staging.path();
     run_command(Command::new("apt-get").current_dir(dir).args(download))
-        .context("get the registry from Debian")?;
+        .context("download Debian's docker-registry package")?;
     let unpack = "dpkg -x docker-registry_*.deb .";
     run_command(Command::new("sh").current_dir(dir).args(["-c", unpack]))?;
     std::fs::rename(dir.join("usr/bin/docker-registry"), &place)

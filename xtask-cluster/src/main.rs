@@ -14,7 +14,7 @@ mod stability;
 
 use clap::{Parser, Subcommand};
 
-/// Commands for the developers of etcd-lifeboat.
+/// Development tasks for etcd-lifeboat
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 struct Cli {
@@ -24,11 +24,11 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// A real Kubernetes control plane on this machine, in one command
+    /// Run a real Kubernetes control plane on this machine
     Cluster(cluster::Args),
-    /// Get the Kubernetes that the tests run beside
+    /// Download or build the Kubernetes versions that the tests use
     Kubernetes(kubernetes::Args),
-    /// Write the files that come from the program's own types
+    /// Regenerate the files derived from the Rust types
     Generate,
 }
 

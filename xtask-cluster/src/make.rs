@@ -9,28 +9,28 @@ use xtask::etcd;
 
 #[derive(clap::Args, Clone)]
 pub(crate) struct DevClusterArgs {
-    /// Control-plane nodes, each with a member of etcd
+    /// Number of control-plane nodes, each with an etcd member
     #[arg(long, default_value = "3")]
     pub(crate) nodes: usize,
-    /// Version of Kubernetes, such as 1.37
+    /// Kubernetes version, such as 1.37
     #[arg(long)]
     kubernetes: Option<String>,
-    /// Version of etcd, such as 3.6
+    /// etcd version, such as 3.6
     #[arg(long, default_value = "3.6")]
     etcd: String,
-    /// A genuine kubeadm cluster: each node has a kubelet, a container runtime and static pods
+    /// Run a real kubeadm cluster with a kubelet, container runtime and static pods on each node
     #[arg(long, conflicts_with = "openshift")]
     pub(crate) kubelets: bool,
-    /// The disks of nodes with kubelets have XFS, whose files can share blocks, instead of ext4
+    /// Use XFS, which supports reflinks, instead of ext4 on nodes with kubelets
     #[arg(long, requires = "kubelets")]
     pub(crate) reflinks: bool,
-    /// Look like OpenShift
+    /// Emulate OpenShift
     #[arg(long)]
     pub(crate) openshift: bool,
-    /// With upstream's own kinds for backups, and its feature gate on
+    /// Install the upstream backup CRDs and enable their feature gate
     #[arg(long, requires = "openshift")]
     pub(crate) upstream_backups: bool,
-    /// A static program as an image
+    /// Provide a static binary as a container image
     #[arg(long, value_name = "IMAGE=PROGRAM")]
     image: Vec<String>,
 }
@@ -70,7 +70,7 @@ impl DevClusterArgs {
         for image in &self.image {
             let (name, program) = image
                 .split_once('=')
-                .context("--image wants IMAGE=PROGRAM")?;
+                .context("--image expects IMAGE=PROGRAM")?;
             let program = std::fs::canonicalize(program).with_context(|| program.to_string())?;
             images.push((name.to_string(), program));
         }
@@ -82,11 +82,11 @@ pub(crate) fn kubernetes_version(
     make: &DevClusterArgs,
 ) -> Result<binaries::KubernetesMinorVersion> {
     match &make.kubernetes {
-        None => VERSIONS.into_iter().max().context("a version"),
+        None => VERSIONS.into_iter().max().context("no known versions"),
         Some(named) => VERSIONS
             .into_iter()
             .find(|version| version.to_string() == *named)
-            .with_context(|| format!("--kubernetes {named}: there are {VERSIONS:?}")),
+            .with_context(|| format!("--kubernetes {named}: expected one of {VERSIONS:?}")),
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn etcd_of(make: &DevClusterArgs) -> Result<EtcdInstallation> {
     let version = etcd_binaries::VERSIONS.into_iter().find(named);
     let version = version.with_context(|| {
         format!(
-            "--etcd {}: there are {:?}",
+            "--etcd {}: expected one of {:?}",
             make.etcd,
             etcd_binaries::VERSIONS
         )

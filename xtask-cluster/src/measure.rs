@@ -7,7 +7,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use cluster_api::resources::Backup;
 use cluster_client::api_group::read_group;
-use cluster_client::names::HOST_BACKUP_DIR;
+use cluster_client::object_names::HOST_BACKUP_DIR;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
@@ -30,22 +30,22 @@ const CONTAINERS: [&str; 2] = ["etcd-backup-server", "operator"];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long backups are watched, and as long again without them
+    /// Time to measure with backups; the same time is measured without them
     #[arg(long, default_value = "30")]
     minutes: u64,
     /// Number of rounds that the minutes are divided into
     #[arg(long, default_value = "5")]
     rounds: u32,
-    /// Size of the database; with the load it grows, and etcd stops at 2 GiB
+    /// Initial database size; it grows under load, and etcd's quota is 2 GiB
     #[arg(long, default_value = "640", value_name = "MIB")]
     size_mib: u64,
-    /// Share of the values that are written again per minute
+    /// Percentage of values rewritten per minute
     #[arg(long, default_value = "5", value_name = "PERCENT")]
     churn: u64,
-    /// The schedule while backups are measured
+    /// Backup schedule during the measurement
     #[arg(long, default_value = "@every 30s", value_name = "CRON")]
     schedule: String,
-    /// The first process of the node, for the process in its network
+    /// PID of the node's init process, passed to the process in its network namespace
     #[arg(long, hide = true)]
     pub(crate) node_process: Option<u32>,
 }
@@ -167,14 +167,16 @@ pub(crate) fn run(args: &Args, node_process: u32, kubeconfig: &Path) -> Result<(
         );
     }
     stop.store(true, Ordering::Relaxed);
-    ensure!(load.join().is_ok(), "the load ended early");
+    ensure!(load.join().is_ok(), "the load generator stopped early");
     set_schedule("*/5 * * * *")?;
     println!(
-        "\n{} MiB, {} % churn per minute, the schedule {}, {} minutes each, a probe every {PROBE_EVERY:?}",
+        "\n{} MiB, {} % churn per minute, schedule {}, {} minutes each, a probe every \
+         {PROBE_EVERY:?}",
         args.size_mib, args.churn, args.schedule, args.minutes
     );
     println!(
-        "| probe | backups | number | failed | p50 ms | p99 ms | max ms |\n|---|---|---|---|---|---|---|"
+        "| probe | backups | count | failed | p50 ms | p99 ms | max ms \
+         |\n|---|---|---|---|---|---|---|"
     );
     let row = |name: &str, backups: &str, probes: &Probes| {
         println!(
@@ -188,7 +190,7 @@ pub(crate) fn run(args: &Args, node_process: u32, kubeconfig: &Path) -> Result<(
     };
     row("put to etcd", "no", &without.put);
     row("put to etcd", "yes", &with.put);
-    row("put to etcd", "being made", &with.put_in_a_run);
+    row("put to etcd", "in progress", &with.put_in_a_run);
     row("GET by the API server", "no", &without.get);
     row("GET by the API server", "yes", &with.get);
     let ratio = |with: &Probes, without: &Probes| with.quantile(0.99) / without.quantile(0.99);
@@ -198,7 +200,8 @@ pub(crate) fn run(args: &Args, node_process: u32, kubeconfig: &Path) -> Result<(
         ratio(&with.get, &without.get)
     );
     println!(
-        "\n| container | resident memory at its peak, MiB | with its page cache, MiB | CPU, s per minute |\n|---|---|---|---|"
+        "\n| container | peak resident memory, MiB | including page cache, MiB | CPU, s per minute \
+         |\n|---|---|---|---|"
     );
     for (name, cost) in CONTAINERS.iter().zip(&cost) {
         println!(
@@ -288,7 +291,7 @@ struct Usage {
     peak_mib: f64,
 }
 
-/// Prints the nanoseconds of CPU, the peak of its resident memory in KiB, and the peak of its cgroup's memory in bytes.
+/// Prints CPU time in nanoseconds, peak resident memory in KiB and peak cgroup memory in bytes.
 const USAGE: &str = r#"
 for id in $(ctr -n k8s.io containers ls -q "labels.\"io.kubernetes.container.name\"==$1"); do
     pid=$(ctr -n k8s.io tasks ls | awk -v id="$id" '$1 == id && $3 == "RUNNING" { print $2 }')
@@ -328,7 +331,7 @@ fn usage(node_process: u32, container: &str) -> Result<Usage> {
     }
     ensure!(
         usage.peak_mib > 0.0,
-        "no container {container} runs on the node"
+        "container {container} is not running on the node"
     );
     Ok(usage)
 }

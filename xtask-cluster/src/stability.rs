@@ -11,7 +11,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long the pods are watched
+    /// Time to watch the pods
     #[arg(long, default_value = "45")]
     minutes: u64,
 }
@@ -25,7 +25,7 @@ pub(crate) fn run(args: &Args, kubectl: impl Fn(&[&str]) -> Result<String>) -> R
         before
             .keys()
             .any(|(namespace, _)| namespace != "kube-system"),
-        "no pod of etcd-lifeboat runs: install it first"
+        "no etcd-lifeboat pod is running: install it first"
     );
     let mut known = before.clone();
     while start.elapsed() < Duration::from_secs(args.minutes * 60) {
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Args, kubectl: impl Fn(&[&str]) -> Result<String>) -> R
     print!("{}", kubectl(&["get", "backups", "-o", "wide"])?);
     ensure!(
         failed.is_empty(),
-        "started again or not ready: {}",
+        "restarted or not ready: {}",
         failed.join(", ")
     );
     Ok(())
@@ -77,9 +77,9 @@ struct State {
 
 /// Parses kubectl's output, which is a generic `List` rather than a `PodList`.
 fn pods(printed: &str) -> Result<Vec<Pod>> {
-    let mut list: Value = serde_json::from_str(printed).context("the pods")?;
+    let mut list: Value = serde_json::from_str(printed).context("parse the pod list")?;
     let items = list.get_mut("items").map(Value::take);
-    serde_json::from_value(items.unwrap_or_default()).context("the pods")
+    serde_json::from_value(items.unwrap_or_default()).context("parse the pod list")
 }
 
 /// Returns the etcd-lifeboat and control-plane containers by namespace and name.

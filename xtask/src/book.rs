@@ -12,7 +12,7 @@ pub(crate) fn run() -> Result<()> {
     let tools = cache_dir().with_file_name("tools");
     let mdbook = tools.join("bin/mdbook");
     if !mdbook.exists() {
-        println!("building mdbook {VERSION}: some minutes, once");
+        println!("building mdbook {VERSION}; this takes a few minutes and is only needed once");
         let mut install = cargo();
         install.args([
             "install",

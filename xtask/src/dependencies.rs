@@ -56,7 +56,7 @@ pub(crate) fn linked(triple: &str) -> Result<Vec<Dependency>> {
             found.push(Dependency {
                 sha256: checksums.get(&key).cloned(),
                 license: license(package.license.as_deref()),
-                sources: sources.context("a manifest is in a folder")?.into(),
+                sources: sources.context("manifest has no parent directory")?.into(),
                 name: key.0,
                 version: key.1,
             });
@@ -65,14 +65,14 @@ pub(crate) fn linked(triple: &str) -> Result<Vec<Dependency>> {
     found.sort();
     anyhow::ensure!(
         found.len() == linked.len(),
-        "cargo metadata has {} of the {} crates of cargo tree",
+        "cargo metadata lists only {} of the {} crates reported by cargo tree",
         found.len(),
         linked.len()
     );
     Ok(found)
 }
 
-/// Older crates write `MIT/Apache-2.0`, which SPDX no longer has.
+/// Older crates write `MIT/Apache-2.0`, which is not a valid SPDX expression.
 fn license(written: Option<&str>) -> String {
     let choices = written.unwrap_or("NOASSERTION").split('/');
     let choices: Vec<_> = choices.map(str::trim).collect();

@@ -4,7 +4,7 @@ pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
     pub(crate) fn below(&mut self, limit: u64) -> u64 {
-        // Knuth's constants for 64 bits; the upper bits are the good ones.
+        // Knuth's 64-bit LCG constants. The upper bits are the most random.
         self.0 = self
             .0
             .wrapping_mul(6_364_136_223_846_793_005)

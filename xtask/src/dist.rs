@@ -59,17 +59,17 @@ pub(crate) fn run() -> Result<Vec<ReleaseBinary>> {
         let name = program
             .path
             .file_name()
-            .context("a name")?
+            .context("binary path has no file name")?
             .to_string_lossy();
         let digest = sha256(&bytes);
         let mib = bytes.len() as f64 / f64::from(1 << 20);
         let runs = runs(program)
-            .unwrap_or_else(|| format!("not run here: no {}", program.target.emulator));
+            .unwrap_or_else(|| format!("not run: {} is missing", program.target.emulator));
         println!("{}  {mib:.1} MiB, static; {runs}", program.path.display());
         sums += &format!("{digest}  {name}\n");
         let bom = program.path.with_extension("cdx.json");
         std::fs::write(&bom, cyclonedx(&linked(program.target.triple)?, &digest)?)?;
-        println!("{}  what it is built from, in CycloneDX", bom.display());
+        println!("{}  CycloneDX SBOM", bom.display());
     }
     std::fs::write(dist_dir().join("SHA256SUMS"), &sums)?;
     print!("{sums}");
@@ -92,9 +92,9 @@ pub(crate) fn build_here() -> Result<ReleaseBinary> {
     let here = TARGETS
         .into_iter()
         .find(Target::is_here)
-        .context("no static program for this machine")?;
+        .context("no release target for this architecture")?;
     let mut built = build_for(&[here])?;
-    built.pop().context("one program for one target")
+    built.pop().context("the build produced no binary")
 }
 
 /// Returns the binaries that [`run`] left in a directory.
@@ -174,11 +174,11 @@ fn compile_for(cargo: &mut Command, target: &Target) -> Result<()> {
         ..
     } = target;
     if Command::new(linker).arg("--version").output().is_err() {
-        bail!("no {linker} to link for {architecture}: install Debian's {package}");
+        bail!("{linker} is required to link for {architecture}: install Debian package {package}");
     }
     if !has_standard_library(triple) {
         run_command(Command::new("rustup").args(["target", "add", triple]))
-            .with_context(|| format!("this Rust has no standard library for {triple}"))?;
+            .with_context(|| format!("cannot install the Rust standard library for {triple}"))?;
     }
     let upper = triple.to_uppercase().replace('-', "_");
     cargo
@@ -200,7 +200,7 @@ fn has_standard_library(triple: &str) -> bool {
 /// Configures a Cargo command to cross-compile for the other architecture.
 pub(crate) fn compile_for_the_other(cargo: &mut Command) -> Result<()> {
     let other = TARGETS.iter().find(|target| !target.is_here());
-    compile_for(cargo, other.context("only one architecture")?)
+    compile_for(cargo, other.context("no other architecture to build for")?)
 }
 
 /// Remaps local paths, so that the build is reproducible on any machine.
@@ -223,7 +223,7 @@ fn runs(program: &ReleaseBinary) -> Option<String> {
     let here = version(&mut Command::new(&program.path));
     let emulated = || version(Command::new(program.target.emulator).arg(&program.path));
     let said = here.or_else(emulated)?;
-    Some(format!("says {}", said.trim()))
+    Some(format!("reports {}", said.trim()))
 }
 
 /// Checks that a binary needs neither a dynamic loader nor shared libraries.
@@ -235,7 +235,10 @@ fn check_static(path: &Path) -> Result<()> {
     )?;
     for needed in ["INTERP", "(NEEDED)"] {
         if listing.contains(needed) {
-            bail!("{} is not static: it has {needed}", path.display());
+            bail!(
+                "{} is not statically linked: found {needed}",
+                path.display()
+            );
         }
     }
     Ok(())

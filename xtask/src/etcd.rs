@@ -32,11 +32,11 @@ pub fn run() -> Result<()> {
 pub fn provide() -> Vec<String> {
     let get = |version: &EtcdMinorVersion| {
         let error = provide_version(*version).err()?;
-        Some(format!("etcd {version} cannot be had: {error:#}"))
+        Some(format!("cannot install etcd {version}: {error:#}"))
     };
     let mut missing: Vec<String> = VERSIONS.iter().filter_map(get).collect();
     if let Err(error) = provide_dump_logs() {
-        missing.push(format!("etcd-dump-logs cannot be had: {error:#}"));
+        missing.push(format!("cannot build etcd-dump-logs: {error:#}"));
     }
     missing
 }
@@ -67,8 +67,8 @@ pub fn provide_one() -> Result<EtcdInstallation> {
         EtcdMinorVersion(3, 6),
     ] {
         match provide_version(version) {
-            Ok(()) => return find(version).context("the etcd that was fetched is missing"),
-            Err(error) => problems.push(format!("etcd {version} cannot be had: {error:#}")),
+            Ok(()) => return find(version).context("etcd not found after installation"),
+            Err(error) => problems.push(format!("cannot install etcd {version}: {error:#}")),
         }
     }
     bail!("{}", problems.join("\n"))
@@ -92,12 +92,12 @@ fn staging(version: EtcdMinorVersion) -> Result<tempfile::TempDir> {
     tempfile::Builder::new()
         .prefix(&format!(".{version}-"))
         .tempdir_in(&cache)
-        .with_context(|| format!("create a folder in {}", cache.display()))
+        .with_context(|| format!("create a directory in {}", cache.display()))
 }
 
 fn publish(staging: &Path, version: EtcdMinorVersion) -> Result<()> {
     if in_dir(staging, version).is_none() {
-        bail!("what was got is no etcd {version} with its etcdctl");
+        bail!("the staged files do not include etcd {version} and its etcdctl");
     }
     let place = cache_dir().join(version.to_string());
     if place.exists() {
@@ -107,7 +107,7 @@ fn publish(staging: &Path, version: EtcdMinorVersion) -> Result<()> {
 }
 
 fn from_debian(version: EtcdMinorVersion, suite: &str) -> Result<()> {
-    let site = debian_site().context("find this machine's Debian source")?;
+    let site = debian_site().context("find the configured Debian mirror")?;
     let staging = staging(version)?;
     let dir = staging.path();
     let signed_by = if Path::new(DEBIAN_KEYRING).exists() {
@@ -166,7 +166,7 @@ pub fn debian_site() -> Result<String> {
         .lines()
         .find_map(|line| line.strip_prefix("Debian main Debian "))
         .map(str::to_owned)
-        .context("apt knows no Debian source; run `apt-get update` once")
+        .context("apt has no Debian package index; run `apt-get update` first")
 }
 
 fn from_go(version: EtcdMinorVersion) -> Result<()> {

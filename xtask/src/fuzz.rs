@@ -6,7 +6,7 @@ use xtask::command::{root, run as run_command};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long each target runs
+    /// Time to run each target
     #[arg(long, default_value = "600", value_name = "SECONDS")]
     seconds: u64,
     /// Run only this target
@@ -27,7 +27,7 @@ const TARGETS: [&str; 11] = [
     "wal",
     "diff",
 ];
-/// Above this a target counts as a leak; etcd-file promises less.
+/// Memory use above this limit counts as a leak; etcd-file guarantees a lower bound.
 const MEMORY_LIMIT_MIB: u64 = 512;
 
 /// Runs each target for the given time, and stops at the first crash.
@@ -36,7 +36,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         if args.target.as_deref().is_some_and(|only| only != target) {
             continue;
         }
-        // New inputs go to the first folder; the second holds the seeds, which stay as they are.
+        // New inputs go to the first directory; the second holds the seeds and is not modified.
         let found = format!("fuzz/target/corpus/{target}");
         std::fs::create_dir_all(root().join(&found)).with_context(|| found.clone())?;
         run_command(

@@ -23,11 +23,11 @@ pub(crate) fn run() -> Result<()> {
     let mib = path.metadata()?.len() as f64 / f64::from(1 << 20);
     println!("{}  {mib:.1} MiB\n{digest}", path.display());
     if let Some(missing) = missing_tool() {
-        println!("not checked: {missing}");
+        println!("image not verified: {missing}");
         return Ok(());
     }
     check(&path, &programs)?;
-    println!("skopeo and umoci find in it what was put into it");
+    println!("verified the image contents with skopeo and umoci");
     Ok(())
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, path: &Path) -> R
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests});
     let index = image.blob(INDEX, index.to_string().into_bytes());
     let digest = index.pointer("/digest").and_then(Value::as_str);
-    let digest = digest.context("an index has a digest")?.to_string();
+    let digest = digest.context("image index has no digest")?.to_string();
     image.write(path, index, env!("CARGO_PKG_VERSION"))?;
     Ok(digest)
 }
@@ -67,7 +67,9 @@ pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, path: &Path) -> R
 fn missing_tool() -> Option<String> {
     let is_missing = |tool: &&str| Command::new(tool).arg("--version").output().is_err();
     let missing = ["skopeo", "umoci"].into_iter().find(is_missing)?;
-    Some(format!("no {missing}, install Debian's {missing}"))
+    Some(format!(
+        "{missing} not found; install Debian package {missing}"
+    ))
 }
 
 /// Checks that skopeo and umoci unpack the same binaries that went into the image.
@@ -101,13 +103,13 @@ fn check(image: &Path, programs: &[ReleaseBinary]) -> Result<()> {
         let unpacked = bundle.join("rootfs/etcd-lifeboat");
         ensure!(
             std::fs::read(&unpacked)? == std::fs::read(&program.path)?,
-            "{architecture}: another program came out than went in"
+            "{architecture}: the unpacked binary differs from the original"
         );
         let mode =
             std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&unpacked)?.permissions());
         ensure!(
             mode & 0o777 == 0o755,
-            "{architecture}: its mode is {mode:o}"
+            "{architecture}: the binary has unexpected mode {mode:o}"
         );
     }
     Ok(())
@@ -196,6 +198,6 @@ mod tests {
         check(&path, &programs).unwrap();
         let first = std::fs::read(&path).unwrap();
         make(&programs, "licences", &path).unwrap();
-        assert!(first == std::fs::read(&path).unwrap(), "other bytes");
+        assert!(first == std::fs::read(&path).unwrap(), "not reproducible");
     }
 }

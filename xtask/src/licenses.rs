@@ -49,7 +49,9 @@ pub(crate) fn texts(dependencies: &BTreeSet<Dependency>) -> Result<String> {
         .collect();
     sections.sort();
     let mut out = format!(
-        "etcd-lifeboat {} has these libraries in it, with these licences.\n\nThe sources of these have no text, only the name of a licence:\n",
+        "etcd-lifeboat {} includes the third-party libraries listed below, under their respective \
+         licenses.\n\nThe following libraries declare a license but do not include its text in \
+         their sources:\n",
         env!("CARGO_PKG_VERSION")
     );
     for name in missing {

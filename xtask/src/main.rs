@@ -78,10 +78,10 @@ enum Command {
     Bench(bench::Args),
 }
 
-/// For a program that is built only when it is needed.
+/// Arguments forwarded to a binary that is built on demand.
 #[derive(clap::Args)]
 struct ForwardedArgs {
-    /// See `--help` of the command
+    /// Arguments for the command; see its `--help`
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<std::ffi::OsString>,
 }

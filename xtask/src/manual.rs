@@ -38,6 +38,6 @@ pub(crate) fn completions(programs: &[ReleaseBinary]) -> Result<Vec<File>> {
 /// Returns a command for the binary that runs on this machine.
 pub(crate) fn program(programs: &[ReleaseBinary]) -> Result<Command> {
     let mut here = programs.iter().filter(|built| dist::runs_here(built));
-    let built = here.next().context("no program for this machine")?;
+    let built = here.next().context("no binary for this architecture")?;
     Ok(Command::new(&built.path))
 }

@@ -9,10 +9,10 @@ pub(crate) struct Args {
     /// Number of seeds
     #[arg(long, default_value = "1000")]
     seeds: u64,
-    /// The first seed
+    /// First seed to run
     #[arg(long, default_value = "0")]
     first: u64,
-    /// The binary that diagnoses and restores, instead of a new build
+    /// Diagnose and restore with this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }

@@ -6,7 +6,7 @@ use xtask::command::{cargo, output, root, run as run_command, target_dir};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The commit or the tag of the other version
+    /// Commit or tag of the other version
     #[arg(long, value_name = "COMMIT")]
     with: String,
 }
@@ -20,9 +20,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     };
     let commit = format!("{}^{{commit}}", args.with);
     let commit = output(git().args(["rev-parse", "--verify", "--quiet", &commit]))
-        .with_context(|| format!("{} is no commit here", args.with))?;
+        .with_context(|| format!("{} is not a commit in this repository", args.with))?;
     let commit = commit.trim();
-    let dir = tempfile::tempdir().context("a place for its sources")?;
+    let dir = tempfile::tempdir().context("create a temporary directory")?;
     let sources = dir.path().join("sources");
     run_command(
         git()

@@ -28,33 +28,33 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// Three servers at @every 1s, while members restart, compact and defragment
+    /// Run three servers at @every 1s while members restart, compact and defragment
     Runs {
-        /// Backups to be made, of all three servers together
+        /// Total number of backups across all three servers
         #[arg(long, default_value = "2000")]
         runs: u64,
     },
-    /// Snapshots from the database file of a member under full load
+    /// Take snapshots from the database file of a member under full load
     File {
-        /// How many
+        /// Number of backups
         #[arg(long, default_value = "500")]
         runs: u64,
-        /// On btrfs instead of XFS
+        /// Use btrfs instead of XFS
         #[arg(long)]
         btrfs: bool,
     },
-    /// Copies of the database file of a running member, which mix its states: how many each check finds
+    /// Measure how many torn copies of a live database file each check detects
     Torn {
-        /// How many
+        /// Number of torn copies
         #[arg(long, default_value = "10000")]
         copies: u64,
-        /// How long the member is recorded
+        /// Time to record the member's database file
         #[arg(long, default_value = "60")]
         seconds: u64,
     },
-    /// One server that is killed at any moment
+    /// Repeatedly kill one server at random times
     Kills {
-        /// How often
+        /// Number of kills
         #[arg(long, default_value = "1000")]
         kills: u64,
     },
@@ -261,7 +261,7 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
     let start = Instant::now();
     let mut servers = TestEtcd::start_cluster(binaries, &TestEtcdOptions::default(), 3);
     let dir = TempDir::new()?;
-    let writer = Writer::start(&servers.first().context("a member")?.endpoint);
+    let writer = Writer::start(&servers.first().context("no etcd member")?.endpoint);
     let mut nodes = Vec::new();
     for (number, server) in servers.iter().enumerate() {
         let repository = dir.path().join(format!("node-{number}"));
@@ -283,7 +283,7 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
     while checked < runs {
         for node in &mut nodes {
             let names = backups(&node.repository);
-            ensure!(names.len() <= 5, "retention keeps too much: {names:?}");
+            ensure!(names.len() <= 5, "too many backups retained: {names:?}");
             ensure!(
                 node.seen.len() < 3 || names.len() >= 3,
                 "a backup was lost: {names:?}"
@@ -316,7 +316,7 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
         if Instant::now() >= next_disturbance {
             next_disturbance = Instant::now() + Duration::from_millis(2000 + dice.below(4000));
             let index = dice.below(servers.len() as u64) as usize;
-            let server = servers.get_mut(index).context("a member")?;
+            let server = servers.get_mut(index).context("no etcd member")?;
             let what = disturb(server, binaries, &mut dice);
             *disturbances.entry(what).or_default() += 1;
         }
@@ -325,25 +325,31 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
     eprintln!();
     let seconds = start.elapsed().as_secs();
     println!(
-        "{checked} backups in {seconds} s; each holds all that was acknowledged before its run; {proven} of them verified anew"
+        "{checked} backups in {seconds} s; each contains every write acknowledged before it \
+         started; {proven} re-verified"
     );
-    println!("disturbances: {disturbances:?}");
+    println!("disruptions: {disturbances:?}");
     for (number, node) in nodes.iter().enumerate() {
         let log = std::fs::read_to_string(&node.log)?;
         let (memory_first, memory_last) = quarters(&node.memory_kib);
         let (disk_first, disk_last) = quarters(&node.disk_kib);
         println!(
-            "node-{number}: {} made, {} failed and told ({:?}), memory at most {memory_first} KiB in the first quarter and {memory_last} KiB in the last, disk {disk_first} KiB and {disk_last} KiB",
+            "node-{number}: {} completed, {} reported as failed ({:?}), peak memory {memory_first} \
+             KiB in the first quarter and {memory_last} KiB in the last, disk {disk_first} KiB and \
+             {disk_last} KiB",
             log.matches("backup completed").count(),
             log.matches("backup failed").count(),
             reasons(&log),
         );
         ensure!(
             memory_last < memory_first + memory_first / 2,
-            "memory grows"
+            "memory usage is growing"
         );
-        // The database itself grows until each key is there.
-        ensure!(disk_last < disk_first * 3 + (64 << 10), "disk grows");
+        // The database itself grows until every key has been written.
+        ensure!(
+            disk_last < disk_first * 3 + (64 << 10),
+            "disk usage is growing"
+        );
     }
     let mut left = 0;
     for node in nodes {
@@ -352,7 +358,7 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
             left += u64::from(is_whole(lifeboat, &node.repository.join(name))?.is_some());
         }
     }
-    println!("{left} backups are there at the end, all whole");
+    println!("{left} backups remain, all intact");
     Ok(())
 }
 
@@ -370,7 +376,7 @@ fn holds_what_was_acknowledged(backup: &Path, writer: &Writer) -> Result<bool> {
     let needed = writer.revision_before(started);
     if field("/linearized") == Value::Bool(true) && revision < needed {
         bail!(
-            "{}: revision {revision}, but {needed} was acknowledged before",
+            "{}: revision {revision}, but {needed} was acknowledged before the backup started",
             backup.display()
         );
     }
@@ -464,7 +470,8 @@ fn soak_kills(binaries: &EtcdInstallation, lifeboat: &Path, kills: u64) -> Resul
     }
     eprintln!();
     println!(
-        "{kills} kills in {} s: {in_mid_run} in a run, {while_removing} in a removal; {made} backups made, each whole after each kill, and none lost",
+        "{kills} kills in {} s: {in_mid_run} during a backup, {while_removing} during pruning; \
+         {made} backups taken, all intact after every kill, none lost",
         start.elapsed().as_secs()
     );
     let _agent = SoakServer::start(lifeboat, &server.endpoint, &repository, &log)?;
@@ -478,9 +485,9 @@ fn soak_kills(binaries: &EtcdInstallation, lifeboat: &Path, kills: u64) -> Resul
         if left == 0 && backups(&repository).len() == 3 {
             break;
         }
-        ensure!(Instant::now() < deadline, "what was left is not swept");
+        ensure!(Instant::now() < deadline, "leftover files were not removed");
         std::thread::sleep(Duration::from_millis(50));
     }
-    println!("the next run swept what was left, and three are kept");
+    println!("the next run removed the leftover files and retained three backups");
     Ok(())
 }

@@ -50,7 +50,7 @@ impl Load {
                         Some(revision) => {
                             acknowledged.fetch_max(revision, Ordering::SeqCst);
                         }
-                        // The member restarts, or defragments.
+                        // The member is restarting or defragmenting.
                         None => std::thread::sleep(Duration::from_millis(100)),
                     }
                 }
@@ -81,7 +81,7 @@ pub(crate) fn run(
     runs: u64,
 ) -> Result<()> {
     let start = Instant::now();
-    let disk = FaultyDisk::mount(filesystem, 6000).context("a filesystem with reflinks")?;
+    let disk = FaultyDisk::mount(filesystem, 6000).context("cannot mount a reflink filesystem")?;
     let options = TestEtcdOptions {
         disk: Some(disk.path().into()),
         ..TestEtcdOptions::default()
@@ -106,13 +106,14 @@ pub(crate) fn run(
         ensure!(source == Some("file"), "{record}");
         ensure!(
             revision >= acknowledged,
-            "revision {acknowledged} was acknowledged before, but the backup has {revision}"
+            "revision {acknowledged} was acknowledged before the backup started, but the backup is \
+             at revision {revision}"
         );
-        let newest = names(&repository)?.pop().context("a backup")?;
+        let newest = names(&repository)?.pop().context("no backup found")?;
         if compare(lifeboat, &server, &repository.join(&newest))? {
             *seen.entry(EQUAL).or_default() += 1
         } else {
-            *seen.entry("compacted meanwhile").or_default() += 1
+            *seen.entry("already compacted").or_default() += 1
         }
         if record.get("shares_pages_with").is_some() {
             *seen.entry("shares pages").or_default() += 1;
@@ -138,7 +139,8 @@ pub(crate) fn run(
         "only {compared} of {runs} backups could be compared with the member"
     );
     println!(
-        "{runs} backups on {filesystem:?} in {} s: each passed all checks and has all that was acknowledged before its run",
+        "{runs} backups on {filesystem:?} in {} s: each passed all checks and contains every write \
+         acknowledged before it started",
         start.elapsed().as_secs()
     );
     println!("{seen:?}");

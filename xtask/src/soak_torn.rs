@@ -7,11 +7,11 @@
 use crate::dice::Dice;
 use anyhow::{Context, Result, bail, ensure};
 use etcd_file::bolt::BoltFile;
-use etcd_file::check::{CheckReport, FileOrigin, check};
+use etcd_file::check::{CheckReport, DatabaseFileKind, check};
 use etcd_file::finding::{Finding, Severity};
-use etcd_file::mvcc::{KeyValue, RecordKey};
-use etcd_file::snapshot_file::TRAILER_BYTES;
-use etcd_file::{ReadAt, Scratch};
+use etcd_file::mvcc::{KeyValue, RevisionKey};
+use etcd_file::snapshot_trailer::TRAILER_BYTES;
+use etcd_file::{ReadAt, ScratchStorage};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
@@ -49,7 +49,7 @@ fn write(endpoint: &str, writer: u64, stop: &AtomicBool) -> Acknowledged {
         };
         let mut changes = BTreeMap::new();
         for _ in 0..count {
-            // First all keys, once.
+            // Start by writing every key once.
             let place = match number {
                 0..KEYS_OF_EACH => number,
                 _ if dice.below(10) == 0 => dice.below(KEYS_OF_EACH),
@@ -181,13 +181,13 @@ fn take_snapshots(server: &TestEtcd, stop: &AtomicBool) -> Result<u64> {
         let mut file = std::fs::read(&path)?;
         std::fs::remove_file(path)?;
         file.truncate(file.len() - TRAILER_BYTES as usize);
-        let checked = check_file(&file, FileOrigin::Snapshot)?;
+        let checked = check_file(&file, DatabaseFileKind::Snapshot)?;
         let all = [&checked.structure, &checked.content, &checked.missing];
         if let Some(error) = all
             .iter()
             .find_map(|one| one.with_severity(Severity::Error).next())
         {
-            bail!("a snapshot of a healthy member is refused: {error}");
+            bail!("a snapshot of a healthy member failed verification: {error}");
         }
     }
     Ok(0)
@@ -259,11 +259,11 @@ fn expected(acknowledged: &Acknowledged) -> BTreeMap<i64, u64> {
 /// Returns a file's newest revision and the sum of its key digests, or `None` for a corrupt value.
 fn found(file: &dyn ReadAt) -> Result<Option<(i64, u64)>> {
     let bolt = BoltFile::open(file)?;
-    let mut records = bolt.cursor(b"key")?.context("bucket key")?;
+    let mut records = bolt.cursor(b"key")?.context("no key bucket")?;
     let mut keys: HashMap<Vec<u8>, u64> = HashMap::new();
     let mut revision = 1;
     while let Some(mut item) = records.next()? {
-        let record = RecordKey::parse(item.key)?;
+        let record = RevisionKey::parse(item.key)?;
         revision = record.revision.main;
         let content = KeyValue::decode(&mut item.value)?;
         let (mut key, mut value) = (Vec::new(), Vec::new());
@@ -292,8 +292,8 @@ fn found(file: &dyn ReadAt) -> Result<Option<(i64, u64)>> {
     Ok(Some((revision, sum)))
 }
 
-fn check_file(file: &dyn ReadAt, origin: FileOrigin) -> Result<CheckReport> {
-    let scratch = || -> std::io::Result<Box<dyn Scratch>> { Ok(Box::new(Vec::<u8>::new())) };
+fn check_file(file: &dyn ReadAt, origin: DatabaseFileKind) -> Result<CheckReport> {
+    let scratch = || -> std::io::Result<Box<dyn ScratchStorage>> { Ok(Box::new(Vec::<u8>::new())) };
     Ok(check(file, origin, &scratch, &mut |_| {
         ControlFlow::Continue(())
     })?)
@@ -333,7 +333,8 @@ pub(crate) fn run(copies: u64, seconds: u64) -> Result<()> {
         let recorded = record(binaries, Duration::from_secs(seconds))?;
         let file = &recorded.file;
         println!(
-            "etcd {}: {} transactions in {seconds} s, {} states of the file, {} versions of its pages; {} snapshots meanwhile pass all checks",
+            "etcd {}: {} transactions in {seconds} s, {} states of the file, {} versions of its \
+             pages; {} concurrent snapshots passed all checks",
             binaries.version,
             recorded.acknowledged.len(),
             file.frames.len(),
@@ -353,12 +354,12 @@ pub(crate) fn run(copies: u64, seconds: u64) -> Result<()> {
             if made.is_multiple_of(100) {
                 eprint!("\r{made} of {copies} copies ");
             }
-            let checked = check_file(&copy, FileOrigin::Database)?;
+            let checked = check_file(&copy, DatabaseFileKind::Database)?;
             let results = results(&checked);
             if !results.first().is_some_and(|(_, passes)| *passes) {
                 continue;
             }
-            // Often only pages differ that no longer belong to the database.
+            // Often the only pages that differ are no longer in use.
             let is_whole = found(&copy).ok().flatten().is_some_and(|(revision, sum)| {
                 let wanted = expected.range(..=revision).next_back();
                 wanted.is_some_and(|(_, wanted)| *wanted == sum)
@@ -376,7 +377,8 @@ pub(crate) fn run(copies: u64, seconds: u64) -> Result<()> {
         eprintln!();
     }
     println!(
-        "{made} torn copies. Those that pass each check and all before it, and how many of these have lost keys:"
+        "{made} torn copies. Number that pass each check and all previous checks, and how many of \
+         those lost keys:"
     );
     for (name, all, with_loss) in passed.values() {
         println!("{all:>7} {with_loss:>7}  {name}");

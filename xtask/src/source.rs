@@ -19,7 +19,7 @@ impl CheckoutInfo {
         let time = jiff::Timestamp::from_second(seconds.trim().parse()?);
         Ok(CheckoutInfo {
             commit: git(&["rev-parse", "HEAD"])?.trim().to_string(),
-            time: time.context("the time of the commit")?.to_string(),
+            time: time.context("invalid commit time")?.to_string(),
             changes: git(&["status", "--short"])?,
         })
     }

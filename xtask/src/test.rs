@@ -45,14 +45,11 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let start = Instant::now();
     let runner = Runner::find();
-    println!("tests are run by {}", runner.name());
+    println!("test runner: {}", runner.name());
     let skips = tempfile::NamedTempFile::new().context("create the list of skipped tests")?;
     if args.quick {
         quick(&runner, &skips)?;
-        println!(
-            "\nthe quick tests passed, in {} s",
-            start.elapsed().as_secs()
-        );
+        println!("\nquick tests passed in {} s", start.elapsed().as_secs());
         return report_skipped(&skipped(&skips)?, false);
     }
     run_command(cargo().args(["fmt", "--all", "--check"]))?;
@@ -65,7 +62,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         .arg("kubernetes")
         .args(args.all.then_some("--all"));
     if let Err(error) = run_command(&mut kubernetes) {
-        missing.push(format!("Kubernetes cannot be built: {error:#}"));
+        missing.push(format!("cannot build Kubernetes: {error:#}"));
     }
     lint()?;
     // The tests record their API requests for the permission audit. Only this run may count.
@@ -84,7 +81,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         run_tests(runner.permission_audit(), &skips)?;
     }
     println!(
-        "\nall tests that can run here passed, in {} s",
+        "\nall tests that can run on this machine passed in {} s",
         start.elapsed().as_secs()
     );
     missing.extend(skipped(&skips)?);
@@ -121,7 +118,7 @@ fn lint() -> Result<()> {
     let mut clippy = cargo();
     clippy.args(CLIPPY_NODE_ONLY);
     if let Err(error) = dist::compile_for_the_other(&mut clippy) {
-        println!("the other architecture is not checked: {error:#}");
+        println!("skipping the cross-compilation check: {error:#}");
         clippy = cargo();
         clippy.args(CLIPPY_NODE_ONLY);
     }
@@ -208,7 +205,7 @@ fn report_skipped(skipped: &[String], require_all: bool) -> Result<()> {
     }
     if require_all {
         bail!(
-            "{} tests were skipped, and all were required",
+            "{} tests were skipped, but all tests are required",
             skipped.len()
         );
     }
@@ -218,7 +215,7 @@ fn report_skipped(skipped: &[String], require_all: bool) -> Result<()> {
 /// Checks the dependencies' licenses, sources and duplicates, if cargo-deny is installed.
 fn deny() -> Result<()> {
     if !has("deny") {
-        println!("dependencies are not checked: cargo-deny is not installed");
+        println!("skipping the dependency check: cargo-deny is not installed");
         return Ok(());
     }
     let checks = [
@@ -239,11 +236,11 @@ fn minimum_rust_version() -> Result<()> {
     let version = manifest
         .lines()
         .find_map(|line| line.strip_prefix("rust-version = \"")?.strip_suffix('"'))
-        .context("Cargo.toml has a rust-version")?;
+        .context("Cargo.toml has no rust-version")?;
     let toolchain = ["toolchain", "install", version, "--profile", "minimal"];
     let installed = Command::new("rustup").args(toolchain).output();
     if !installed.is_ok_and(|output| output.status.success()) {
-        println!("Rust {version} is not checked: rustup cannot install it");
+        println!("skipping the Rust {version} check: rustup cannot install it");
         return Ok(());
     }
     let mut check = Command::new("rustup");
@@ -281,7 +278,7 @@ impl Runner {
     fn name(&self) -> &'static str {
         match self {
             Runner::Nextest => "cargo nextest",
-            Runner::Cargo => "cargo test; with cargo-nextest installed it is faster",
+            Runner::Cargo => "cargo test (install cargo-nextest for faster runs)",
         }
     }
 

@@ -22,7 +22,7 @@ pub enum BackupRunError {
     #[error("member {id:x} is a learner; backups are only taken from voting members")]
     Learner { id: u64 },
     #[error("the member closed the snapshot stream after {received_bytes} bytes: {problem}")]
-    Cut {
+    Truncated {
         received_bytes: u64,
         problem: String,
     },
@@ -82,26 +82,26 @@ pub enum BackupRunError {
         "not enough space on the backup disk: {} free, {} needed. Removing backup {removed} did \
          not free the expected {}. Check whether another process, such as an export or a backup \
          tool, has the deleted files open or is filling the disk. To protect the remaining \
-         backups, no more will be removed for up to an hour", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
+         backups, no more will be removed for up to an hour", mib(*.free_bytes), mib(*.target_bytes), mib(*.expected_bytes)
     )]
-    SpaceAwaited {
+    SpaceNotFreed {
         removed: String,
         expected_bytes: u64,
         free_bytes: u64,
-        wanted_bytes: u64,
+        target_bytes: u64,
     },
     #[error(
         "the backup disk returned corrupt data: {path} does not match what was written (offsets \
-         {places}). This is not an etcd problem. Check the backup disk, or store backups on a \
+         {ranges}). This is not an etcd problem. Check the backup disk, or store backups on a \
          different disk"
     )]
     DiskCorruption {
         path: PathBuf,
         /// The byte ranges that differ.
-        places: String,
+        ranges: String,
     },
     #[error(transparent)]
-    DiskHangs(#[from] DiskHangError),
+    DiskHang(#[from] DiskHangError),
     #[error("cannot write or read back {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error("cannot verify the snapshot: {0}")]
@@ -111,7 +111,7 @@ pub enum BackupRunError {
          {found:08x} for the snapshot and {expected:08x} for the member. The snapshot was \
          discarded. If this keeps happening, check the member for corruption"
     )]
-    Differs {
+    HashMismatch {
         found: u32,
         expected: u32,
         revision: i64,
@@ -147,7 +147,7 @@ impl BackupRunError {
         matches!(
             self,
             Self::Damaged { .. }
-                | Self::Differs { .. }
+                | Self::HashMismatch { .. }
                 | Self::Incomplete { .. }
                 | Self::NotRestorable { .. }
         )
@@ -161,18 +161,20 @@ impl BackupRunError {
             Self::Repository(RepositoryError::Locked { .. }) => FailureReason::Locked,
             Self::Repository(_) => FailureReason::Repository,
             Self::Learner { .. } => FailureReason::Learner,
-            Self::Cut { .. } | Self::TooSlow { .. } | Self::Trailer { .. } => FailureReason::Stream,
+            Self::Truncated { .. } | Self::TooSlow { .. } | Self::Trailer { .. } => {
+                FailureReason::Stream
+            }
             Self::UnusableFile { .. } => FailureReason::File,
-            Self::Damaged { .. } | Self::Differs { .. } | Self::Incomplete { .. } => {
+            Self::Damaged { .. } | Self::HashMismatch { .. } | Self::Incomplete { .. } => {
                 FailureReason::Damaged
             }
             Self::NotRestorable { .. } => FailureReason::NotRestorable,
             Self::Behind { .. } => FailureReason::Behind,
-            Self::InsufficientSpace { .. } | Self::SpaceAwaited { .. } => {
+            Self::InsufficientSpace { .. } | Self::SpaceNotFreed { .. } => {
                 FailureReason::InsufficientSpace
             }
             Self::DiskCorruption { .. } => FailureReason::DiskCorruption,
-            Self::DiskHangs(_) => FailureReason::DiskHangs,
+            Self::DiskHang(_) => FailureReason::DiskHangs,
             Self::Write { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
                 FailureReason::InsufficientSpace
             }

@@ -35,13 +35,13 @@ pub enum BackupRunEvent {
         problem: String,
     },
     /// The named backup is too fragmented to be a base, so a full backup is written.
-    ManyPieces(String),
+    FragmentedBase(String),
     /// The filesystem supports reflinks, but a full backup is written for the given reason.
-    SharesNothing(String),
+    ReflinkUnused(String),
     /// The snapshot is missing records. It is retained, and the run is retried.
     Incomplete(String),
     /// A verified backup was removed to free space for this run.
-    GivenUp(BackupRemoval),
+    RemovedForSpace(BackupRemoval),
     Removed(BackupRemoval),
     KeptAsHistory(String),
     /// An hourly or daily backup was removed to free space for this run.
@@ -58,12 +58,12 @@ pub enum BackupRunEvent {
         old_id: String,
         new_id: String,
     },
-    RevisionFell {
+    RevisionDecreased {
         before: i64,
         now: i64,
     },
     /// The IDs are unchanged, but the history does not match the previous backup.
-    OtherData {
+    DataDiverged {
         revision: i64,
     },
 }
@@ -75,7 +75,7 @@ impl BackupRunEvent {
             self,
             Self::Swept(_)
                 | Self::Defragmentation
-                | Self::ManyPieces(_)
+                | Self::FragmentedBase(_)
                 | Self::Removed(_)
                 | Self::KeptAsHistory(_)
                 | Self::HistoryRemovedForSpace(_)
@@ -115,17 +115,17 @@ impl std::fmt::Display for BackupRunEvent {
                 "cannot read backup {name}: {problem}. The new backup will not depend on it. \
                  Check the disk, and run `etcd-lifeboat verify` on the unreadable backup"
             ),
-            Self::ManyPieces(name) => write!(
+            Self::FragmentedBase(name) => write!(
                 f,
                 "writing a full backup instead of an incremental one: the snapshot in \
                  backup {name} is too fragmented on disk"
             ),
-            Self::SharesNothing(problem) => write!(
+            Self::ReflinkUnused(problem) => write!(
                 f,
                 "writing a full backup instead of an incremental one: {problem}"
             ),
             Self::Incomplete(problem) => write!(f, "retrying the backup: {problem}"),
-            Self::GivenUp(BackupRemoval { name, reason, .. }) => {
+            Self::RemovedForSpace(BackupRemoval { name, reason, .. }) => {
                 write!(f, "removed backup {name} early: {reason}")
             }
             Self::Removed(BackupRemoval { name, reason, .. }) => {
@@ -163,13 +163,13 @@ impl std::fmt::Display for BackupRunEvent {
                 "detected a different cluster: the cluster ID changed from {old_id} to \
                  {new_id}. {PREVIOUS_BACKUPS_NOTE}"
             ),
-            Self::RevisionFell { before, now } => write!(
+            Self::RevisionDecreased { before, now } => write!(
                 f,
                 "the etcd revision on this node dropped from {before} to {now}. Either the data \
                  directory was wiped or older data was restored. For a read-only diagnosis, run \
                  `etcd-lifeboat cluster-restore` with no arguments on this node. {PREVIOUS_BACKUPS_NOTE}"
             ),
-            Self::OtherData { revision } => write!(
+            Self::DataDiverged { revision } => write!(
                 f,
                 "etcd appears to have been reset or restored. The cluster ID is unchanged, but \
                  the history up to revision {revision} does not match the previous backup. \
@@ -189,7 +189,11 @@ pub(crate) fn detect_new_incarnation(
         return None;
     }
     let mut newest = repository.local_entries().ok()?;
-    newest.retain(|entry| entry.candidate().is_some_and(|one| one.verified));
+    newest.retain(|entry| {
+        entry
+            .candidate()
+            .is_some_and(|candidate| candidate.verified)
+    });
     newest.truncate(2);
     let newest = repository.candidates(&newest, &|| ());
     let [now, before] = &newest[..] else {
@@ -202,13 +206,13 @@ pub(crate) fn detect_new_incarnation(
         });
     }
     if now.member_id == before.member_id && now.revision < before.revision {
-        return Some(BackupRunEvent::RevisionFell {
+        return Some(BackupRunEvent::RevisionDecreased {
             before: before.revision,
             now: now.revision,
         });
     }
-    let is_other = before.life.is_some() && now.life != before.life;
-    is_other.then_some(BackupRunEvent::OtherData {
+    let is_new_incarnation = before.incarnation.is_some() && now.incarnation != before.incarnation;
+    is_new_incarnation.then_some(BackupRunEvent::DataDiverged {
         revision: now.revision,
     })
 }
@@ -218,12 +222,12 @@ pub(crate) fn prune_events(result: Result<PruneOutcome, RepositoryError>) -> Vec
         Ok(pruned) => pruned,
         Err(error) => return vec![BackupRunEvent::PruneFailed(error.to_string())],
     };
-    let taken_over = pruned
-        .taken_over
+    let promoted = pruned
+        .promoted
         .into_iter()
         .map(BackupRunEvent::KeptAsHistory);
     let removed = pruned.removed.into_iter().map(BackupRunEvent::Removed);
     let failed = (!pruned.failed.is_empty()).then(|| pruned.failed.join("; "));
     let failed = failed.map(BackupRunEvent::PruneFailed);
-    taken_over.chain(removed).chain(failed).collect()
+    promoted.chain(removed).chain(failed).collect()
 }

@@ -11,37 +11,39 @@
 //!
 //! A backup is flagged as not restorable by the same check that a restore applies.
 //!
-//! - [`node`]: discovers what to back up on this node.
+//! - [`node_discovery`]: discovers what to back up on this node.
 //! - `runner`: runs the stages in order.
-//! - `reclaim`, `space_guard`: free disk space beforehand, and protect the reserve while writing.
-//! - `source`, `snapshot_writer`, `base_snapshot`: write the snapshot, sharing unchanged pages with
-//!   an earlier one.
-//! - `side_queries`, [`quota`], `v2_data`: query the member while the snapshot is taken.
-//! - `verify`, `commit`, `logbook`: verify the snapshot, write its metadata and record the result.
+//! - `reclaim_space`, `space_guard`: free disk space beforehand, and protect the reserve while
+//!   writing.
+//! - `snapshot_source`, `snapshot_writer`, `reflink_base`: write the snapshot, sharing unchanged
+//!   pages with an earlier one.
+//! - `metadata_queries`, [`quota`], `v2_store_check`: query the member while the snapshot is taken.
+//! - `verify`, `finalize_backup`, `logbook`: verify the snapshot, write its metadata and record the
+//!   result.
 //! - [`change_feed`]: feeds the change log between backups.
 
-mod archive;
-mod base_snapshot;
 pub mod change_feed;
-mod commit;
+mod control_plane_archive;
 mod error;
 mod events;
+mod finalize_backup;
 mod logbook;
-pub mod node;
+mod metadata_queries;
+pub mod node_discovery;
+mod persistent_state;
 pub mod quota;
 mod read_back;
-mod reclaim;
+mod reclaim_space;
+mod reflink_base;
 mod resource_sizes;
-mod run_state;
 mod runner;
 mod settings;
-mod side_queries;
+mod snapshot_source;
 mod snapshot_writer;
-mod source;
 mod space_guard;
-pub mod stop;
-mod timings;
-mod v2_data;
+mod step_timings;
+pub mod stop_signal;
+mod v2_store_check;
 mod verify;
 
 pub use error::BackupRunError;

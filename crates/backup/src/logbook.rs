@@ -9,7 +9,8 @@ use policy::metadata::BackupMetadata;
 use policy::retention::tiers::RetentionConfig;
 use repository::logbook::LogbookEvent;
 use repository::logbook::event::{
-    BackupEvent, FailureEvent, IncarnationCause, NewIncarnation, truncate_problem,
+    BackupFailureEvent, BackupSuccessEvent, NewIncarnationCause, NewIncarnationEvent,
+    truncate_problem,
 };
 use repository::logbook::file::Logbook;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,26 +25,28 @@ impl BackupRunner {
         settings: &BackupRunSettings,
         keep: RetentionConfig,
     ) -> Result<PublishedBackup> {
-        let began_again = Arc::new(Mutex::new(None));
-        let (noticed, on_event) = (began_again.clone(), self.on_event.clone());
-        let listened = BackupRunner {
+        let detected_cause = Arc::new(Mutex::new(None));
+        let (cause_slot, on_event) = (detected_cause.clone(), self.on_event.clone());
+        let runner = BackupRunner {
             on_event: Arc::new(move |event| {
-                if let Some(because) = new_incarnation_cause(&event) {
-                    *noticed.lock().unwrap_or_else(PoisonError::into_inner) = Some(because);
+                if let Some(cause) = new_incarnation_cause(&event) {
+                    *cause_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(cause);
                 }
                 on_event(event);
             }),
             ..self.clone()
         };
-        let made = listened.run_with_retry(settings, keep).await;
-        let because = *began_again.lock().unwrap_or_else(PoisonError::into_inner);
-        match &made {
-            Ok(finished) => {
-                self.write_logbook_event(backup_event(finished, settings), because)
+        let result = runner.run_with_retry(settings, keep).await;
+        let cause = *detected_cause
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        match &result {
+            Ok(published) => {
+                self.write_logbook_event(backup_event(published, settings), cause)
                     .await
             }
             Err(error) if is_failure(error) => {
-                let failure = FailureEvent {
+                let failure = BackupFailureEvent {
                     reason: error.reason().name().into(),
                     problem: truncate_problem(&error.to_string()),
                 };
@@ -52,18 +55,18 @@ impl BackupRunner {
             }
             Err(_) => {}
         }
-        made
+        result
     }
 
-    async fn write_logbook_event(&self, event: LogbookEvent, because: Option<IncarnationCause>) {
+    async fn write_logbook_event(&self, event: LogbookEvent, cause: Option<NewIncarnationCause>) {
         let (logbook, now) = (Logbook::for_repository(&self.repository), (self.now)());
-        let writing = move || {
-            logbook.write_or_warn(now, |end| {
+        let write = move || {
+            logbook.write_or_warn(now, |tail| {
                 let mut events = Vec::new();
                 if let LogbookEvent::Backup(backup) = &event {
-                    events.extend(because.map(|because| incarnation_event(because, backup)));
-                    let before = end.last_backup.as_ref();
-                    let versions = before.map(|before| backup.version_changes(before));
+                    events.extend(cause.map(|cause| incarnation_event(cause, backup)));
+                    let previous = tail.last_backup.as_ref();
+                    let versions = previous.map(|previous| backup.version_changes(previous));
                     events.extend(versions.into_iter().flatten().map(LogbookEvent::Version));
                 }
                 events.push(event);
@@ -71,18 +74,18 @@ impl BackupRunner {
             })
         };
         // A hung disk is reported by this run or the next one.
-        if let Ok(Some(problem)) = self.disk.run("writing the logbook", writing).await {
+        if let Ok(Some(problem)) = self.disk.run("writing the logbook", write).await {
             (self.on_event)(BackupRunEvent::LogbookFailed(problem));
         }
     }
 }
 
 /// Returns the cause if `event` shows that etcd was reset, restored or recreated.
-fn new_incarnation_cause(event: &BackupRunEvent) -> Option<IncarnationCause> {
+fn new_incarnation_cause(event: &BackupRunEvent) -> Option<NewIncarnationCause> {
     match event {
-        BackupRunEvent::ClusterChanged { .. } => Some(IncarnationCause::OtherCluster),
-        BackupRunEvent::RevisionFell { .. } => Some(IncarnationCause::RevisionFell),
-        BackupRunEvent::OtherData { .. } => Some(IncarnationCause::OtherData),
+        BackupRunEvent::ClusterChanged { .. } => Some(NewIncarnationCause::OtherCluster),
+        BackupRunEvent::RevisionDecreased { .. } => Some(NewIncarnationCause::RevisionFell),
+        BackupRunEvent::DataDiverged { .. } => Some(NewIncarnationCause::OtherData),
         _ => None,
     }
 }
@@ -95,19 +98,19 @@ fn is_failure(error: &BackupRunError) -> bool {
     )
 }
 
-fn incarnation_event(because: IncarnationCause, backup: &BackupEvent) -> LogbookEvent {
-    LogbookEvent::Life(NewIncarnation {
-        because,
+fn incarnation_event(cause: NewIncarnationCause, backup: &BackupSuccessEvent) -> LogbookEvent {
+    LogbookEvent::Life(NewIncarnationEvent {
+        because: cause,
         revision: backup.revision,
         cluster_id: backup.cluster_id.clone(),
     })
 }
 
-fn backup_event(finished: &PublishedBackup, settings: &BackupRunSettings) -> LogbookEvent {
-    let name = finished.path.file_name().unwrap_or_default();
-    let record: &BackupMetadata = &finished.record;
+fn backup_event(published: &PublishedBackup, settings: &BackupRunSettings) -> LogbookEvent {
+    let name = published.path.file_name().unwrap_or_default();
+    let record: &BackupMetadata = &published.record;
     let took = record.finished_at.duration_since(record.started_at);
-    LogbookEvent::Backup(BackupEvent {
+    LogbookEvent::Backup(BackupSuccessEvent {
         name: name.to_string_lossy().into_owned(),
         took_ms: u64::try_from(took.as_millis()).unwrap_or_default(),
         bytes: record.snapshot.size_bytes,
@@ -115,7 +118,7 @@ fn backup_event(finished: &PublishedBackup, settings: &BackupRunSettings) -> Log
         revision: record.snapshot.revision,
         keys: record.snapshot.total_keys,
         cluster_id: record.member.cluster_id.clone(),
-        life: record.life.clone(),
+        incarnation: record.incarnation.clone(),
         etcd: truncate_problem(&record.member.etcd_version),
         program: env!("CARGO_PKG_VERSION").into(),
         kubernetes: settings.kubernetes.as_deref().map(truncate_problem),

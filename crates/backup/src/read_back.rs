@@ -42,18 +42,18 @@ pub(crate) fn compare_blocks(
         BlockHashes::parse(hashes).map_err(|problem| read_error(io::Error::other(problem)))?;
     let blocks = blocks
         .iter()
-        .map(|some| some.start..some.end.min(hashes.len()));
-    let number: usize = blocks.clone().map(|some| some.len()).sum();
-    monitor.step("read back", (number * BLOCK_BYTES) as u64);
-    let mut places = Vec::new();
-    for some in blocks {
+        .map(|span| span.start..span.end.min(hashes.len()));
+    let count: usize = blocks.clone().map(|span| span.len()).sum();
+    monitor.step("read back", (count * BLOCK_BYTES) as u64);
+    let mut corrupt = Vec::new();
+    for span in blocks {
         let mut stopped = false;
-        let most = MAX_REPORTED_RANGES - places.len();
-        places.extend(block_hashes::find_corrupt_blocks_in(
-            some,
+        let limit = MAX_REPORTED_RANGES - corrupt.len();
+        corrupt.extend(block_hashes::find_corrupt_blocks_in(
+            span,
             &file,
             &hashes,
-            most,
+            limit,
             &mut |bytes| {
                 let next = monitor.advance(bytes);
                 stopped = next.is_break();
@@ -63,23 +63,23 @@ pub(crate) fn compare_blocks(
         if stopped {
             return Err(BackupRunError::Stopped);
         }
-        if places.len() == MAX_REPORTED_RANGES {
+        if corrupt.len() == MAX_REPORTED_RANGES {
             break;
         }
     }
-    if places.is_empty() {
-        return Ok(file.how);
+    if corrupt.is_empty() {
+        return Ok(file.mode);
     }
-    let mut named: Vec<_> = places
+    let mut ranges: Vec<_> = corrupt
         .iter()
-        .map(|place| format!("{} to {}", place.start, place.end))
+        .map(|range| format!("{} to {}", range.start, range.end))
         .collect();
-    if places.len() == MAX_REPORTED_RANGES {
-        named.push("and possibly more".into());
+    if corrupt.len() == MAX_REPORTED_RANGES {
+        ranges.push("and possibly more".into());
     }
     Err(BackupRunError::DiskCorruption {
         path: path.into(),
-        places: named.join(", "),
+        ranges: ranges.join(", "),
     })
 }
 
@@ -94,7 +94,7 @@ mod tests {
     fn reads_unaligned_ranges_and_detects_corruption() {
         let dir = tempfile::tempdir_in(".").unwrap();
         let path = dir.path().join("file");
-        let bytes: Vec<u8> = (0..300_001u32).map(|number| (number / 7) as u8).collect();
+        let bytes: Vec<u8> = (0..300_001u32).map(|count| (count / 7) as u8).collect();
         std::fs::write(&path, &bytes).unwrap();
         File::open(&path).unwrap().sync_all().unwrap();
         let file = UncachedFile::open(&path).unwrap();
@@ -113,7 +113,7 @@ mod tests {
         let mut hasher = block_hashes::BlockHasher::default();
         hasher.update(&bytes);
         let hashes = hasher.finish();
-        assert_eq!(compare(&path, &hashes, &NoopMonitor).unwrap(), file.how);
+        assert_eq!(compare(&path, &hashes, &NoopMonitor).unwrap(), file.mode);
         std::fs::write(&path, vec![1; 300_001]).unwrap();
         let message = compare(&path, &hashes, &NoopMonitor)
             .unwrap_err()

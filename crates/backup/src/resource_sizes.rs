@@ -5,7 +5,7 @@
 
 use disk::DiskWatchdog;
 use disk::progress::{ProgressMonitor, SharedMonitor};
-use etcd_file::FilePrefix;
+use etcd_file::LengthLimitedFile;
 use etcd_file::bolt::BoltFile;
 use etcd_file::mvcc::{ContentSummary, for_each_live_key};
 use jiff::Timestamp;
@@ -28,13 +28,13 @@ pub(crate) struct ResourceCounter {
 impl ResourceCounter {
     /// Counts at most once a day. Returns a warning if the result could not be written.
     pub(crate) async fn run(self, disk: &DiskWatchdog, monitor: &SharedMonitor) -> Option<String> {
-        let what = "counting objects by resource type";
-        let counting = disk.run_with_progress(what, monitor, move |monitor| {
+        let operation = "counting objects by resource type";
+        let counting = disk.run_with_progress(operation, monitor, move |monitor| {
             // An unreadable logbook is reported when the next event is written.
             if self
                 .logbook
                 .tail(self.now)
-                .map_or(true, |end| end.has_sizes)
+                .map_or(true, |tail| tail.has_sizes)
             {
                 return None;
             }
@@ -55,7 +55,7 @@ fn count_sizes(
     monitor: &dyn ProgressMonitor,
 ) -> Option<ResourceSizes> {
     let file = File::open(path).ok()?;
-    let data = FilePrefix::new(&file, data_bytes);
+    let data = LengthLimitedFile::new(&file, data_bytes);
     let bolt = BoltFile::open(&data).ok()?;
     let mut sizes = ResourceSizes::default();
     let count = &mut |key: &[u8], bytes, value: Option<&[u8]>| match value {
@@ -65,7 +65,7 @@ fn count_sizes(
             false
         }
     };
-    let is_known = for_each_live_key(&bolt, summary, &mut |bytes| monitor.advance(bytes), count);
+    let completed = for_each_live_key(&bolt, summary, &mut |bytes| monitor.advance(bytes), count);
     sizes.keep_largest(MAX_NAMED_RESOURCES);
-    matches!(is_known, Ok(true)).then_some(sizes)
+    matches!(completed, Ok(true)).then_some(sizes)
 }

@@ -4,23 +4,23 @@ use super::error::{BackupRunError, Result};
 use super::events::{BackupRunEvent, detect_new_incarnation, prune_events};
 use super::resource_sizes::ResourceCounter;
 use super::settings::BackupRunSettings;
-use super::source::SnapshotProvider;
-use super::source::defragmentation::DefragmentationDetector;
-use super::source::file::{FileSource, MIN_DB_BYTES};
-use super::source::stream::StreamSource;
+use super::snapshot_source::SnapshotProvider;
+use super::snapshot_source::db_file::{FileSource, MIN_DB_BYTES};
+use super::snapshot_source::defrag_detector::DefragmentationDetector;
+use super::snapshot_source::stream::StreamSource;
 use super::space_guard::SpaceGuard;
-use crate::base_snapshot::{BaseSnapshot, may_support_reflinks};
-use crate::commit::{
+use crate::finalize_backup::{
     StagingPaths, VerifiedSnapshot, write_backup_metadata, write_hashes_and_archive,
 };
-use crate::reclaim::{SpaceReclaimer, incremental_needed_bytes, needed_bytes};
-use crate::side_queries::SideQueries;
-use crate::timings::StepTimings;
+use crate::metadata_queries::MetadataQueries;
+use crate::reclaim_space::{SpaceReclaimer, incremental_needed_bytes, needed_bytes};
+use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
+use crate::step_timings::StepTimings;
 use crate::verify::{
     DailyHashCheck, SnapshotCheckOutcome, evict_from_page_cache, read_back_and_check,
 };
 use disk::DiskWatchdog;
-use disk::progress::{SharedMonitor, ThrottledMonitor};
+use disk::progress::{RateLimitingMonitor, SharedMonitor};
 use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
 use jiff::Timestamp;
 use policy::failure_reason::FailureReason;
@@ -74,7 +74,7 @@ struct RunContext {
 #[derive(Clone, Copy)]
 struct SnapshotAttempt<'m> {
     settings: &'m BackupRunSettings,
-    begun: &'m RunContext,
+    context: &'m RunContext,
     files: &'m StagingPaths,
     base: Option<&'m Arc<BaseSnapshot>>,
     sequence: u64,
@@ -142,8 +142,8 @@ impl BackupRunner {
             );
         }
         took.end("ask");
-        let asked = SideQueries::spawn(settings, &status, &peers);
-        let begun = RunContext {
+        let queries = MetadataQueries::spawn(settings, &status, &peers);
+        let context = RunContext {
             lock: lock.clone(),
             defragmentation,
             member,
@@ -154,9 +154,9 @@ impl BackupRunner {
             warnings,
             took,
         };
-        let (staging, files, mut record) = self.stage_backup(settings, begun).await?;
+        let (staging, files, mut record) = self.stage_backup(settings, context).await?;
         let logbook = Logbook::for_repository(&self.repository);
-        asked
+        queries
             .add_to_metadata(&mut record, &self.disk, logbook)
             .await;
         let this = self.clone();
@@ -165,10 +165,10 @@ impl BackupRunner {
                 .run_with_progress("finalizing the backup", &self.monitor, move |monitor| {
                     this.publish(staging, &files, record, &lock, keep, monitor)
                 });
-        let finished = finishing.await??;
-        match BackupRunError::for_flawed_backup(&finished.path, &finished.record) {
+        let published = finishing.await??;
+        match BackupRunError::for_flawed_backup(&published.path, &published.record) {
             Some(error) => Err(error),
-            None => Ok(finished),
+            None => Ok(published),
         }
     }
 
@@ -195,25 +195,27 @@ impl BackupRunner {
         needed_bytes: u64,
     ) -> Result<RunDir> {
         let (this, lock, reserve_bytes) = (self.clone(), lock.clone(), settings.reserve_bytes);
-        let making_room = move |monitor: &SharedMonitor| {
+        let prepare = move |monitor: &SharedMonitor| {
             let reserve_bytes = lock.space()?.reserve_bytes(reserve_bytes);
             let now = (this.now)();
-            let room = SpaceReclaimer {
+            let reclaimer = SpaceReclaimer {
                 repository: &lock,
                 monitor,
-                given_up: &|removal| {
+                on_removed: &|removal| {
                     (this.on_event)(if removal.is_history {
                         BackupRunEvent::HistoryRemovedForSpace(removal.clone())
                     } else {
-                        BackupRunEvent::GivenUp(removal.clone())
+                        BackupRunEvent::RemovedForSpace(removal.clone())
                     });
                 },
-                shortened: &|since| (this.on_event)(BackupRunEvent::ChangesRemovedForSpace(since)),
-                failed: &|problem| (this.on_event)(BackupRunEvent::RemovalFailed(problem)),
+                on_truncated: &|since| {
+                    (this.on_event)(BackupRunEvent::ChangesRemovedForSpace(since))
+                },
+                on_error: &|problem| (this.on_event)(BackupRunEvent::RemovalFailed(problem)),
                 now,
                 candidates: Default::default(),
             };
-            room.ensure_free(needed_bytes, reserve_bytes)?;
+            reclaimer.ensure_free(needed_bytes, reserve_bytes)?;
             let (staging, sequence) = lock.begin(now)?;
             let space = SpaceGuard {
                 repository: this.repository.clone(),
@@ -226,7 +228,7 @@ impl BackupRunner {
             })
         };
         self.disk
-            .run_with_progress("freeing space", &self.monitor, making_room)
+            .run_with_progress("freeing space", &self.monitor, prepare)
             .await?
     }
 
@@ -234,53 +236,53 @@ impl BackupRunner {
     async fn stage_backup(
         &self,
         settings: &BackupRunSettings,
-        begun: RunContext,
+        context: RunContext,
     ) -> Result<(StagingDir, StagingPaths, BackupMetadata)> {
-        let all_bytes = needed_bytes(begun.status.db_bytes);
-        let base = self.find_base(settings, &begun, all_bytes).await?;
+        let full_bytes = needed_bytes(context.status.db_bytes);
+        let base = self.find_base(settings, &context, full_bytes).await?;
         let mut needed_bytes = match base {
-            Some(_) => incremental_needed_bytes(begun.status.db_bytes),
-            None => all_bytes,
+            Some(_) => incremental_needed_bytes(context.status.db_bytes),
+            None => full_bytes,
         };
         loop {
             // The temporary file of a defragmentation must not cause backups to be removed.
-            self.wait_for_defragmentation(&begun.defragmentation)
+            self.wait_for_defragmentation(&context.defragmentation)
                 .await?;
             let free_bytes = self.free_bytes().await?;
-            let place = self
-                .create_run_dir(settings, &begun.lock, needed_bytes)
+            let run_dir = self
+                .create_run_dir(settings, &context.lock, needed_bytes)
                 .await?;
-            let files = StagingPaths::new(&place.staging);
-            let making = SnapshotAttempt {
+            let files = StagingPaths::new(&run_dir.staging);
+            let attempt = SnapshotAttempt {
                 settings,
-                begun: &begun,
+                context: &context,
                 files: &files,
                 base: base.as_ref(),
-                sequence: place.sequence,
-                space: &place.space,
+                sequence: run_dir.sequence,
+                space: &run_dir.space,
             };
-            let error = match self.snapshot_with_retry(&making).await {
-                Ok(proven) => {
+            let error = match self.snapshot_with_retry(&attempt).await {
+                Ok(verified) => {
                     return self
-                        .finish_staging(settings, begun, place, files, proven)
+                        .finish_staging(settings, context, run_dir, files, verified)
                         .await;
                 }
                 Err(error) => error,
             };
-            self.discard(place.staging).await;
+            self.discard(run_dir.staging).await;
             // Retry with more space if more pages differed than expected, as after defragmentation.
-            if error.reason() != FailureReason::InsufficientSpace || needed_bytes >= all_bytes {
+            if error.reason() != FailureReason::InsufficientSpace || needed_bytes >= full_bytes {
                 return Err(error);
             }
-            needed_bytes = needed_bytes.saturating_mul(2).min(all_bytes);
+            needed_bytes = needed_bytes.saturating_mul(2).min(full_bytes);
             self.wait_until_free(free_bytes).await?;
         }
     }
 
     async fn free_bytes(&self) -> Result<u64> {
         let repository = self.repository.clone();
-        let asking = move || repository.space().map(|space| space.free_bytes);
-        Ok(self.disk.run("checking free space", asking).await??)
+        let measure = move || repository.space().map(|space| space.free_bytes);
+        Ok(self.disk.run("checking free space", measure).await??)
     }
 
     /// Waits for the filesystem to release the space of a discarded attempt. Space that is still
@@ -315,107 +317,107 @@ impl BackupRunner {
     async fn finish_staging(
         &self,
         settings: &BackupRunSettings,
-        begun: RunContext,
-        place: RunDir,
+        context: RunContext,
+        run_dir: RunDir,
         files: StagingPaths,
-        proven: VerifiedSnapshot,
+        verified: VerifiedSnapshot,
     ) -> Result<(StagingDir, StagingPaths, BackupMetadata)> {
-        let (settings, others) = (settings.clone(), files.clone());
-        let (space, now) = (place.space.clone(), self.now);
-        drop(begun);
+        let (settings, paths) = (settings.clone(), files.clone());
+        let (space, now) = (run_dir.space.clone(), self.now);
+        drop(context);
         let written = self
             .disk
             .run_with_progress(
                 "writing the remaining backup files",
                 &self.monitor,
                 move |monitor| {
-                    write_hashes_and_archive(&settings, &others, &space, proven, now, monitor)
+                    write_hashes_and_archive(&settings, &paths, &space, verified, now, monitor)
                 },
             )
             .await;
         match written.unwrap_or_else(|hang| Err(hang.into())) {
-            Ok(record) => Ok((place.staging, files, record)),
+            Ok(record) => Ok((run_dir.staging, files, record)),
             Err(error) => {
-                self.discard(place.staging).await;
+                self.discard(run_dir.staging).await;
                 Err(error)
             }
         }
     }
 
     /// Takes and verifies a snapshot, retrying after any defragmentation that interrupts it.
-    async fn snapshot_with_retry(&self, place: &SnapshotAttempt<'_>) -> Result<VerifiedSnapshot> {
-        let defragmentation = &place.begun.defragmentation;
+    async fn snapshot_with_retry(&self, attempt: &SnapshotAttempt<'_>) -> Result<VerifiedSnapshot> {
+        let defragmentation = &attempt.context.defragmentation;
         loop {
-            let proven = self.snapshot_from_configured_source(place).await;
-            let is_interrupted = match &proven {
+            let verified = self.snapshot_from_configured_source(attempt).await;
+            let is_interrupted = match &verified {
                 Err(BackupRunError::Defragmentation) => true,
                 Err(BackupRunError::Member(_)) => defragmentation.is_running().await,
                 _ => false,
             };
             if !is_interrupted {
-                return proven;
+                return verified;
             }
-            place.files.remove_snapshot(&self.disk).await?;
+            attempt.files.remove_snapshot(&self.disk).await?;
             self.wait_for_defragmentation(defragmentation).await?;
         }
     }
 
     async fn snapshot_from_configured_source(
         &self,
-        place: &SnapshotAttempt<'_>,
+        attempt: &SnapshotAttempt<'_>,
     ) -> Result<VerifiedSnapshot> {
         const REQUESTED: &str = "set by --source or by the annotation";
-        let reason = match place.settings.source {
+        let reason = match attempt.settings.source {
             None => "the default",
-            Some(SnapshotSource::File) if place.begun.status.db_bytes < MIN_DB_BYTES => {
+            Some(SnapshotSource::File) if attempt.context.status.db_bytes < MIN_DB_BYTES => {
                 "the database is too small to be read from its file"
             }
-            Some(SnapshotSource::File) => return self.snapshot_from_file(place, REQUESTED).await,
+            Some(SnapshotSource::File) => return self.snapshot_from_file(attempt, REQUESTED).await,
             Some(_) => REQUESTED,
         };
-        self.snapshot_from_stream(place, reason.into()).await
+        self.snapshot_from_stream(attempt, reason.into()).await
     }
 
     /// Finds the backup with which the new one can share pages.
     async fn find_base(
         &self,
         settings: &BackupRunSettings,
-        begun: &RunContext,
-        all_bytes: u64,
+        context: &RunContext,
+        full_bytes: u64,
     ) -> Result<Option<Arc<BaseSnapshot>>> {
-        let (status, this) = (begun.status.clone(), self.clone());
+        let (status, this) = (context.status.clone(), self.clone());
         let reserve_bytes = settings.reserve_bytes;
-        let finding = move || {
-            let has_room = this
+        let find = move || {
+            let has_space = this
                 .repository
                 .space()?
-                .has_space_for(all_bytes, reserve_bytes);
+                .has_space_for(full_bytes, reserve_bytes);
             // A disk can retry a bad sector for minutes, and every run would read it again.
-            if this.has_hung && has_room && may_support_reflinks(this.repository.root()) {
+            if this.has_hung && has_space && may_support_reflinks(this.repository.root()) {
                 let problem = "the disk was unresponsive during the previous backup";
-                (this.on_event)(BackupRunEvent::SharesNothing(problem.into()));
+                (this.on_event)(BackupRunEvent::ReflinkUnused(problem.into()));
                 return Ok(None);
             }
-            BaseSnapshot::find(&this.repository, &status, has_room, &*this.on_event)
+            BaseSnapshot::find(&this.repository, &status, has_space, &*this.on_event)
         };
-        let found = self
+        let base = self
             .disk
-            .run("reading the most recent backup", finding)
+            .run("reading the most recent backup", find)
             .await??;
-        Ok(found.map(Arc::new))
+        Ok(base.map(Arc::new))
     }
 
     async fn snapshot_from_stream(
         &self,
-        place: &SnapshotAttempt<'_>,
+        attempt: &SnapshotAttempt<'_>,
         reason: String,
     ) -> Result<VerifiedSnapshot> {
         let source = StreamSource {
-            member: &place.begun.member,
-            expected_bytes: place.begun.status.db_bytes,
-            defragmentation: &place.begun.defragmentation,
+            member: &attempt.context.member,
+            expected_bytes: attempt.context.status.db_bytes,
+            defragmentation: &attempt.context.defragmentation,
         };
-        self.take_and_verify(place, &source, reason).await
+        self.take_and_verify(attempt, &source, reason).await
     }
 
     /// Waits until etcd is not defragmenting, since it would not respond or would block on the
@@ -436,65 +438,67 @@ impl BackupRunner {
 
     async fn snapshot_from_file(
         &self,
-        place: &SnapshotAttempt<'_>,
+        attempt: &SnapshotAttempt<'_>,
         reason: &str,
     ) -> Result<VerifiedSnapshot> {
-        let data_dir = place.settings.data_dir.as_ref();
+        let data_dir = attempt.settings.data_dir.as_ref();
         let data_dir = data_dir.ok_or_else(|| BackupRunError::UnusableFile {
             db: DB_FILE.into(),
             problem: "the member's data directory is unknown; specify it with --data-dir".into(),
         })?;
         let source = FileSource {
             db: data_dir.join(DB_FILE),
-            member: &place.begun.member,
-            member_id: place.begun.status.member_id,
-            db_bytes: place.begun.status.db_bytes,
-            defragmentation: &place.begun.defragmentation,
+            member: &attempt.context.member,
+            member_id: attempt.context.status.member_id,
+            db_bytes: attempt.context.status.db_bytes,
+            defragmentation: &attempt.context.defragmentation,
         };
-        self.take_and_verify(place, &source, reason.into()).await
+        self.take_and_verify(attempt, &source, reason.into()).await
     }
 
     async fn take_and_verify<S: SnapshotProvider>(
         &self,
-        place: &SnapshotAttempt<'_>,
+        attempt: &SnapshotAttempt<'_>,
         source: &S,
         source_reason: String,
     ) -> Result<VerifiedSnapshot> {
         let SnapshotAttempt {
             settings,
-            begun,
+            context,
             files,
             base,
             sequence,
             space,
-        } = *place;
+        } = *attempt;
         files.remove_snapshot(&self.disk).await?;
         let disk = &self.disk;
-        let mut took = begun.took.clone();
-        let mut warnings = begun.warnings.clone();
-        let taken = source
+        let mut took = context.took.clone();
+        let mut warnings = context.warnings.clone();
+        let captured = source
             .take(disk, &files.snapshot, base.cloned(), space, &self.monitor)
             .await?;
         took.end(S::KIND.name());
-        if let Some(problem) = &taken.written.shares_nothing {
-            (self.on_event)(BackupRunEvent::SharesNothing(problem.clone()));
+        if let Some(problem) = &captured.written.clone_error {
+            (self.on_event)(BackupRunEvent::ReflinkUnused(problem.clone()));
         }
-        let shared = taken.written.shared.as_ref();
-        if let Some((shared, problem)) = shared.and_then(|all| Some((all, all.damage.clone()?))) {
-            let name = shared.with.clone();
+        let shared = captured.written.shared.as_ref();
+        if let Some((shared, problem)) =
+            shared.and_then(|shared_pages| Some((shared_pages, shared_pages.damage.clone()?)))
+        {
+            let name = shared.base_name.clone();
             (self.on_event)(BackupRunEvent::DamagedBase { name, problem });
         }
 
-        let limited: SharedMonitor = Arc::new(ThrottledMonitor::new(
+        let throttled: SharedMonitor = Arc::new(RateLimitingMonitor::new(
             self.monitor.clone(),
             settings.max_bytes_per_s,
         ));
         let (path, written, data_bytes) = (
             files.snapshot.clone(),
-            taken.written.clone(),
-            taken.data_bytes,
+            captured.written.clone(),
+            captured.data_bytes,
         );
-        let reading = move |monitor: &SharedMonitor| {
+        let check = move |monitor: &SharedMonitor| {
             read_back_and_check(&path, data_bytes, &written, monitor)
         };
         let SnapshotCheckOutcome {
@@ -503,9 +507,9 @@ impl BackupRunner {
             incomplete,
             not_restorable,
         } = disk
-            .run_with_progress("reading back the snapshot", &limited, reading)
+            .run_with_progress("reading back the snapshot", &throttled, check)
             .await??;
-        if let Some(agreed) = begun.agreed
+        if let Some(agreed) = context.agreed
             && summary.current_revision < agreed
         {
             return Err(BackupRunError::Behind {
@@ -517,37 +521,37 @@ impl BackupRunner {
 
         let comparison = DailyHashCheck {
             disk,
-            repository: &begun.lock,
-            member: &begun.member,
-            status: &begun.status,
-            peers: &begun.peers,
+            repository: &context.lock,
+            member: &context.member,
+            status: &context.status,
+            peers: &context.peers,
             snapshot: &files.snapshot,
             data_bytes,
             summary: &summary,
             is_complete: incomplete.is_none() && not_restorable.is_none(),
-            now: begun.started_at,
-            monitor: &limited,
+            now: context.started_at,
+            monitor: &throttled,
         };
         let compared = comparison.run().await?;
         if incomplete.is_none() {
-            let counting = ResourceCounter {
+            let counter = ResourceCounter {
                 logbook: Logbook::for_repository(&self.repository),
                 snapshot: files.snapshot.clone(),
                 data_bytes,
                 summary: summary.clone(),
-                now: begun.started_at,
+                now: context.started_at,
             };
-            if let Some(problem) = counting.run(disk, &limited).await {
+            if let Some(problem) = counter.run(disk, &throttled).await {
                 (self.on_event)(BackupRunEvent::LogbookFailed(problem));
             }
         }
-        let checked = files.snapshot.clone();
+        let snapshot = files.snapshot.clone();
         disk.run("finishing verification", move || {
-            evict_from_page_cache(&checked)
+            evict_from_page_cache(&snapshot)
         })
         .await?;
         warnings.extend(compared.warning);
-        let mut verified = taken.verified.clone();
+        let mut verified = captured.verified.clone();
         verified.push(Level::Structure);
         if incomplete.is_none() && not_restorable.is_none() {
             verified.push(Level::Content);
@@ -560,11 +564,11 @@ impl BackupRunner {
             sequence,
             source: S::KIND,
             source_reason,
-            status: begun.status.clone(),
-            peers: begun.peers.clone(),
-            linearized: begun.agreed.is_some(),
-            started_at: begun.started_at,
-            taken,
+            status: context.status.clone(),
+            peers: context.peers.clone(),
+            linearized: context.agreed.is_some(),
+            started_at: context.started_at,
+            captured,
             summary,
             read_back,
             verified,
@@ -592,8 +596,8 @@ impl BackupRunner {
         let on_damage = |name, problem| (self.on_event)(BackupRunEvent::Damaged { name, problem });
         let new = (staging.name(), files.snapshot.as_path());
         // If the other backups are unreadable, the next backup determines the incarnation.
-        let life = lock.determine_incarnation(&record, new, &progress, &on_damage);
-        record.life = life.ok().flatten();
+        let incarnation = lock.determine_incarnation(&record, new, &progress, &on_damage);
+        record.incarnation = incarnation.ok().flatten();
         match lock.register(&record) {
             Ok(id) => record.repository_id = Some(id),
             Err(error) => record.warnings.push(error.to_string()),

@@ -1,7 +1,7 @@
 //! Defines the settings of a backup run.
 
 use etcd_client::ConnectionConfig;
-use kubernetes_objects::encryption::EncryptedResources;
+use kubernetes_objects::encryption_config::EncryptedResources;
 use policy::metadata::{SnapshotSource, Trigger};
 use std::path::PathBuf;
 

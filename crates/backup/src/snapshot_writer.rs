@@ -10,8 +10,8 @@
 
 use super::error::{Result, write_error};
 use super::space_guard::{SPACE_CHECK_BYTES, SpaceGuard};
-use crate::base_snapshot::{BaseSnapshot, may_support_reflinks};
-use crate::reclaim::hashes_and_archive_bytes;
+use crate::reclaim_space::hashes_and_archive_bytes;
+use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
 use disk::durable_file;
 use disk::durable_file::SYNC_INTERVAL_BYTES;
 use etcd_file::ReadAt;
@@ -35,11 +35,11 @@ pub(crate) struct SnapshotWriter {
     file: File,
     cloned: Option<ClonedBase>,
     /// Why the base could not be cloned.
-    not_cloned: Option<String>,
+    clone_error: Option<String>,
     space: SpaceGuard,
-    piece: Vec<u8>,
-    /// The file offset of `piece`.
-    at: u64,
+    chunk: Vec<u8>,
+    /// The file offset of `chunk`.
+    offset: u64,
     hashes: block_hashes::BlockHasher,
     written_blocks: Vec<Range<usize>>,
     changed_bytes: u64,
@@ -65,12 +65,12 @@ pub(crate) struct WrittenSnapshot {
     pub(crate) written_blocks: Vec<Range<usize>>,
     pub(crate) shared: Option<PageSharing>,
     /// Why the base could not be cloned. `None` if the filesystem lacks reflinks.
-    pub(crate) shares_nothing: Option<String>,
+    pub(crate) clone_error: Option<String>,
 }
 
 pub(crate) struct PageSharing {
     /// The name of the base backup.
-    pub(crate) with: String,
+    pub(crate) base_name: String,
     pub(crate) changed_bytes: u64,
     /// The first corrupt range of the base. That range is not shared.
     pub(crate) damage: Option<String>,
@@ -86,7 +86,7 @@ impl SnapshotWriter {
     ) -> Result<Self> {
         let file = durable_file::create(path).map_err(write_error(path))?;
         let mut cloned = None;
-        let mut not_cloned = None;
+        let mut clone_error = None;
         let has_base = base.is_some();
         if let Some(base) = base {
             let hashes = base.block_hashes();
@@ -104,7 +104,7 @@ impl SnapshotWriter {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    not_cloned = Some(format!("cannot reuse backup {}: {error}", base.name()))
+                    clone_error = Some(format!("cannot reuse backup {}: {error}", base.name()))
                 }
             }
         }
@@ -124,10 +124,10 @@ impl SnapshotWriter {
             path: path.into(),
             file,
             cloned,
-            not_cloned,
+            clone_error,
             space,
-            piece: Vec::with_capacity(CHUNK_BYTES),
-            at: 0,
+            chunk: Vec::with_capacity(CHUNK_BYTES),
+            offset: 0,
             hashes: block_hashes::BlockHasher::default(),
             written_blocks: Vec::new(),
             changed_bytes: 0,
@@ -139,30 +139,30 @@ impl SnapshotWriter {
     pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
             // Full chunks bypass the buffer.
-            if self.piece.is_empty()
-                && let Some((piece, later)) = bytes.split_at_checked(CHUNK_BYTES)
+            if self.chunk.is_empty()
+                && let Some((chunk, rest)) = bytes.split_at_checked(CHUNK_BYTES)
             {
-                self.write_chunk(piece)?;
-                bytes = later;
+                self.write_chunk(chunk)?;
+                bytes = rest;
                 continue;
             }
-            let missing = CHUNK_BYTES - self.piece.len();
-            let (now, later) = bytes.split_at(missing.min(bytes.len()));
-            self.piece.extend_from_slice(now);
-            if self.piece.len() == CHUNK_BYTES {
+            let missing = CHUNK_BYTES - self.chunk.len();
+            let (head, rest) = bytes.split_at(missing.min(bytes.len()));
+            self.chunk.extend_from_slice(head);
+            if self.chunk.len() == CHUNK_BYTES {
                 self.flush_chunk()?;
             }
-            bytes = later;
+            bytes = rest;
         }
         Ok(())
     }
 
     pub(crate) fn finish(mut self) -> Result<WrittenSnapshot> {
-        if !self.piece.is_empty() {
+        if !self.chunk.is_empty() {
             self.flush_chunk()?;
         }
         let path = self.path.as_path();
-        let file_bytes = self.at;
+        let file_bytes = self.offset;
         // The clone or the preallocation may be longer than the snapshot.
         durable_file::set_len(&self.file, file_bytes).map_err(write_error(path))?;
         durable_file::sync(&self.file).map_err(write_error(path))?;
@@ -174,41 +174,41 @@ impl SnapshotWriter {
             blocks: self.hashes.finish(),
             written_blocks: self.written_blocks,
             shared: self.cloned.map(|cloned| PageSharing {
-                with: cloned.base.name().into(),
+                base_name: cloned.base.name().into(),
                 changed_bytes,
                 damage: cloned.damage,
             }),
-            shares_nothing: self.not_cloned,
+            clone_error: self.clone_error,
         })
     }
 
     fn flush_chunk(&mut self) -> Result<()> {
-        let mut piece = std::mem::take(&mut self.piece);
-        self.write_chunk(&piece)?;
-        piece.clear();
-        self.piece = piece;
+        let mut chunk = std::mem::take(&mut self.chunk);
+        self.write_chunk(&chunk)?;
+        chunk.clear();
+        self.chunk = chunk;
         Ok(())
     }
 
-    fn write_chunk(&mut self, piece: &[u8]) -> Result<()> {
+    fn write_chunk(&mut self, chunk: &[u8]) -> Result<()> {
         let old = match &mut self.cloned {
-            Some(cloned) => cloned.read(&self.file, self.at, piece.len()),
+            Some(cloned) => cloned.read(&self.file, self.offset, chunk.len()),
             None => &[],
         };
-        let runs = changed_ranges(piece, old);
+        let ranges = changed_ranges(chunk, old);
         let write = match self.cloned {
             Some(_) => durable_file::overwrite_reflinked,
             None => durable_file::write_at,
         };
-        for (start, end) in &runs {
-            let differing = piece.get(*start..*end).unwrap_or_default();
-            write(&self.file, differing, self.at + *start as u64)
+        for (start, end) in &ranges {
+            let differing = chunk.get(*start..*end).unwrap_or_default();
+            write(&self.file, differing, self.offset + *start as u64)
                 .map_err(write_error(&self.path))?;
             self.changed_bytes += differing.len() as u64;
             self.unsynced_bytes += differing.len() as u64;
         }
-        self.hash(piece, &runs);
-        self.unchecked_bytes += piece.len() as u64;
+        self.hash(chunk, &ranges);
+        self.unchecked_bytes += chunk.len() as u64;
         if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
             self.unsynced_bytes = 0;
             durable_file::sync_data(&self.file).map_err(write_error(&self.path))?;
@@ -217,25 +217,25 @@ impl SnapshotWriter {
             self.unchecked_bytes = 0;
             self.space.check()?;
         }
-        self.at += piece.len() as u64;
+        self.offset += chunk.len() as u64;
         Ok(())
     }
 
-    /// Hashes the blocks of `piece`, reusing the base's hash for each unchanged block.
-    fn hash(&mut self, piece: &[u8], runs: &[(usize, usize)]) {
-        let first = (self.at / BLOCK_BYTES as u64) as usize;
-        for (number, block) in piece.chunks(BLOCK_BYTES).enumerate() {
+    /// Hashes the blocks of `chunk`, reusing the base's hash for each unchanged block.
+    fn hash(&mut self, chunk: &[u8], ranges: &[(usize, usize)]) {
+        let first = (self.offset / BLOCK_BYTES as u64) as usize;
+        for (number, block) in chunk.chunks(BLOCK_BYTES).enumerate() {
             let (index, start) = (first + number, number * BLOCK_BYTES);
-            let is_written = runs
+            let is_written = ranges
                 .iter()
                 .any(|(from, to)| *from < start + block.len() && start < *to);
-            let known = self.cloned.as_mut().and_then(|cloned| {
+            let base_hash = self.cloned.as_mut().and_then(|cloned| {
                 if is_written {
                     cloned.check_block(index, start);
                 }
                 cloned.block_hash(index, block.len())
             });
-            match known {
+            match base_hash {
                 Some(hash) if !is_written => self.hashes.add_block(hash, block.len()),
                 _ => self.hashes.update(block),
             }
@@ -252,12 +252,12 @@ impl SnapshotWriter {
 impl ClonedBase {
     /// Reads the base's data through the clone, which is not in the page cache yet. Returns fewer
     /// bytes at the end of the base, and none on a read error.
-    fn read(&mut self, file: &File, at: u64, most: usize) -> &[u8] {
-        let rest = self.base.snapshot.size_bytes().saturating_sub(at);
-        let wanted = most.min(usize::try_from(rest).unwrap_or(usize::MAX));
-        self.buf.resize(wanted, 0);
-        if let Err(error) = ReadAt::read_exact_at(file, &mut self.buf, at) {
-            let problem = format!("{at} to {}: {error}", at + wanted as u64);
+    fn read(&mut self, file: &File, offset: u64, max_bytes: usize) -> &[u8] {
+        let rest = self.base.snapshot.size_bytes().saturating_sub(offset);
+        let len = max_bytes.min(usize::try_from(rest).unwrap_or(usize::MAX));
+        self.buf.resize(len, 0);
+        if let Err(error) = ReadAt::read_exact_at(file, &mut self.buf, offset) {
+            let problem = format!("{offset} to {}: {error}", offset + len as u64);
             self.damage.get_or_insert(problem);
             self.buf.clear();
         }
@@ -269,16 +269,16 @@ impl ClonedBase {
     fn block_hash(&self, index: usize, bytes: usize) -> Option<[u8; 32]> {
         let hashes = BlockHashes::parse(&self.hashes).ok()?;
         let hash = hashes.block_hash(index as u64)?;
-        let place = hashes.byte_range(index);
-        (place.end - place.start == bytes as u64).then_some(hash)
+        let range = hashes.byte_range(index);
+        (range.end - range.start == bytes as u64).then_some(hash)
     }
 
     /// Records corruption if the base's block at offset `start` of the buffer fails its hash.
     fn check_block(&mut self, index: usize, start: usize) {
         let old = self.buf.get(start..).unwrap_or_default();
         let old = old.get(..BLOCK_BYTES).unwrap_or(old);
-        let known = self.block_hash(index, old.len());
-        if known.is_some_and(|known| known != *blake3::hash(old).as_bytes()) {
+        let base_hash = self.block_hash(index, old.len());
+        if base_hash.is_some_and(|base_hash| base_hash != *blake3::hash(old).as_bytes()) {
             let from = index * BLOCK_BYTES;
             let problem = format!("{from} to {}", from + old.len());
             self.damage.get_or_insert(problem);
@@ -288,7 +288,7 @@ impl ClonedBase {
 
 /// Returns the byte ranges of the pages that differ.
 fn changed_ranges(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
-    let mut runs: Vec<(usize, usize)> = Vec::new();
+    let mut ranges: Vec<(usize, usize)> = Vec::new();
     for (number, page) in new.chunks(PAGE_BYTES).enumerate() {
         let start = number * PAGE_BYTES;
         let end = start + page.len();
@@ -298,21 +298,22 @@ fn changed_ranges(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
         {
             continue;
         }
-        match runs.last_mut() {
+        match ranges.last_mut() {
             Some((_, last)) if start - *last <= SMALL_GAP_PAGES * PAGE_BYTES => *last = end,
-            _ => runs.push((start, end)),
+            _ => ranges.push((start, end)),
         }
     }
-    runs
+    ranges
 }
 
 /// Compares two pages in short chunks. Comparing long slices calls `memcmp`, which goes byte by
 /// byte in the C library of the release binary.
-fn pages_equal(one: &[u8], other: &[u8]) -> bool {
-    let ((one, end), (other, other_end)) = (one.as_chunks::<32>(), other.as_chunks::<32>());
-    one.len() == other.len()
-        && end == other_end
-        && one.iter().zip(other).all(|(one, other)| one == other)
+fn pages_equal(left: &[u8], right: &[u8]) -> bool {
+    let ((left, left_tail), (right, right_tail)) =
+        (left.as_chunks::<32>(), right.as_chunks::<32>());
+    left.len() == right.len()
+        && left_tail == right_tail
+        && left.iter().zip(right).all(|(left, right)| left == right)
 }
 
 #[cfg(test)]

@@ -10,23 +10,23 @@
 use super::error::{BackupRunError, Result, write_error};
 use super::read_back;
 use super::snapshot_writer::WrittenSnapshot;
-use crate::run_state::PersistentRunState;
+use crate::persistent_state::PersistentRunState;
 use disk::DiskWatchdog;
 use disk::progress::SharedMonitor;
 use disk::scratch_file;
 use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
-use etcd_file::check::{FileOrigin, check_and_capture};
+use etcd_file::check::{DatabaseFileKind, check_and_capture};
 use etcd_file::finding::Severity;
-use etcd_file::mvcc::{CapturedValues, ContentSummary};
-use etcd_file::{FileAccessError, FilePrefix, Scratch};
+use etcd_file::mvcc::{CapturedKeyValues, ContentSummary};
+use etcd_file::{FileAccessError, LengthLimitedFile, ScratchStorage};
 use jiff::Timestamp;
 use kubernetes_objects::cluster_namespace_keys;
 use policy::metadata::ReadBack;
 use repository::directory::{LockedRepository, Repository};
-use repository::verify::hash_comparison;
-use repository::verify::hash_comparison::HashComparison;
+use repository::verify::hashkv_comparison;
+use repository::verify::hashkv_comparison::HashKvComparison;
 use restore::RestoreRefusal;
-use restore::database::read_database_info;
+use restore::rewrite_database::read_database_info;
 use rustix::fs::Advice;
 use std::fs::File;
 use std::io;
@@ -55,18 +55,18 @@ pub(crate) fn read_back_and_check(
 ) -> Result<SnapshotCheckOutcome> {
     let read_back =
         read_back::compare_blocks(path, &written.blocks, &written.written_blocks, &**monitor)?;
-    let proven = check_content(path, data_bytes, monitor);
+    let checked = check_content(path, data_bytes, monitor);
     if matches!(
-        proven,
+        checked,
         Err(BackupRunError::Damaged { .. } | BackupRunError::Check(_)) | Ok((_, Some(_)))
     ) {
         // Read everything back: a mismatch means that the disk is at fault, not the database.
         read_back::compare(path, &written.blocks, &**monitor)?;
     }
-    let (summary, incomplete) = proven?;
+    let (summary, incomplete) = checked?;
     let file = open(path)?;
-    let refusal = match read_database_info(&FilePrefix::new(&file, data_bytes), path) {
-        Ok(facts) => RestoreRefusal::from_facts(&facts).map(|refusal| refusal.to_string()),
+    let refusal = match read_database_info(&LengthLimitedFile::new(&file, data_bytes), path) {
+        Ok(info) => RestoreRefusal::from_facts(&info).map(|refusal| refusal.to_string()),
         Err(error) => Some(error.to_string()),
     };
     Ok(SnapshotCheckOutcome {
@@ -85,11 +85,11 @@ fn check_content(
 ) -> Result<(ContentSummary, Option<String>)> {
     monitor.step("verify", data_bytes);
     let file = open(path)?;
-    let data = FilePrefix::new(&file, data_bytes);
+    let data = LengthLimitedFile::new(&file, data_bytes);
     let checked = check_and_capture(
         &data,
-        FileOrigin::Snapshot,
-        CapturedValues::for_keys(cluster_namespace_keys()),
+        DatabaseFileKind::Snapshot,
+        CapturedKeyValues::for_keys(cluster_namespace_keys()),
         &scratch_beside(path),
         &mut |bytes| monitor.advance(bytes),
     )
@@ -101,7 +101,7 @@ fn check_content(
         .logical_bytes
         .is_some_and(|bytes| bytes != data_bytes)
     {
-        return Err(BackupRunError::Cut {
+        return Err(BackupRunError::Truncated {
             received_bytes: data_bytes,
             problem: format!(
                 "expected {} bytes according to the database's meta page",
@@ -128,7 +128,7 @@ fn check_content(
 }
 
 /// Creates temporary files in the run's own directory, which is writable.
-fn scratch_beside(path: &Path) -> impl Fn() -> io::Result<Box<dyn Scratch>> {
+fn scratch_beside(path: &Path) -> impl Fn() -> io::Result<Box<dyn ScratchStorage>> {
     let dir = path.parent().unwrap_or(path);
     move || scratch_file::create_with_fallback_dir(dir)
 }
@@ -158,7 +158,7 @@ fn last_compared(
     now: Timestamp,
 ) -> Result<Option<Timestamp>> {
     let key = member_key(status);
-    let noted = PersistentRunState::load(repository)
+    let saved = PersistentRunState::load(repository)
         .compared
         .get(&key)
         .copied();
@@ -169,7 +169,7 @@ fn last_compared(
         .find(|record| format!("{}/{}", record.member.cluster_id, record.member.id) == key)
         .and_then(|record| record.compared_at);
     // A time in the future comes from a wrong clock.
-    let known = [noted, recorded].into_iter().flatten();
+    let known = [saved, recorded].into_iter().flatten();
     Ok(known.filter(|at| *at <= now).max())
 }
 
@@ -214,8 +214,8 @@ impl DailyHashCheck<'_> {
     /// Compares HashKV with the member's, if that is due.
     pub(crate) async fn run(&self) -> Result<HashCheckOutcome> {
         let (repository, status, now) = (self.repository.clone(), self.status.clone(), self.now);
-        let reading = move || last_compared(&repository, &status, now);
-        let last = self.disk.run("reading .notes.json", reading).await??;
+        let read = move || last_compared(&repository, &status, now);
+        let last = self.disk.run("reading .notes.json", read).await??;
         let not_compared = |at, warning| HashCheckOutcome {
             at,
             is_equal: false,
@@ -226,12 +226,12 @@ impl DailyHashCheck<'_> {
         }
         // Save first, so that the member is asked at most once a day even if the run fails.
         let (repository, key) = (self.repository.clone(), member_key(self.status));
-        let noting = move || {
-            let mut notes = PersistentRunState::load(&repository);
-            notes.compared.insert(key, now);
-            notes.save(&repository)
+        let save = move || {
+            let mut state = PersistentRunState::load(&repository);
+            state.compared.insert(key, now);
+            state.save(&repository)
         };
-        if let Err(error) = self.disk.run("writing .notes.json", noting).await? {
+        if let Err(error) = self.disk.run("writing .notes.json", save).await? {
             // Without the saved time, every run would ask the member again.
             return Ok(not_compared(
                 last,
@@ -241,44 +241,46 @@ impl DailyHashCheck<'_> {
             ));
         }
         // Keep the backup even if the member cannot compute its hash.
-        let theirs = match hash_comparison::fetch_member_hash(self.member, self.summary).await {
-            Ok(theirs) => theirs,
-            Err(reason) => {
-                let warning = format!("skipped the hash comparison with the member: {reason}");
-                return Ok(not_compared(Some(now), Some(warning)));
-            }
-        };
+        let member_hash =
+            match hashkv_comparison::fetch_member_hash(self.member, self.summary).await {
+                Ok(member_hash) => member_hash,
+                Err(reason) => {
+                    let warning = format!("skipped the hash comparison with the member: {reason}");
+                    return Ok(not_compared(Some(now), Some(warning)));
+                }
+            };
         self.monitor.step("member", self.data_bytes);
         let (path, summary, data_bytes) = (
             self.snapshot.to_path_buf(),
             self.summary.clone(),
             self.data_bytes,
         );
-        let expected = theirs.hash;
-        let computing = move |monitor: &SharedMonitor| {
+        let expected = member_hash.hash;
+        let compute = move |monitor: &SharedMonitor| {
             let file = open(&path)?;
-            let data = FilePrefix::new(&file, data_bytes);
-            let compared = hash_comparison::compare(&data, &summary, &theirs, &mut |bytes| {
-                monitor.advance(bytes)
-            });
+            let data = LengthLimitedFile::new(&file, data_bytes);
+            let compared =
+                hashkv_comparison::compare(&data, &summary, &member_hash, &mut |bytes| {
+                    monitor.advance(bytes)
+                });
             Ok::<_, BackupRunError>(compared)
         };
         let compared = self
             .disk
-            .run_with_progress("hashing the snapshot", self.monitor, computing)
+            .run_with_progress("hashing the snapshot", self.monitor, compute)
             .await??;
         match compared {
-            HashComparison::Equal(_) => Ok(HashCheckOutcome {
+            HashKvComparison::Equal(_) => Ok(HashCheckOutcome {
                 at: Some(now),
                 is_equal: true,
                 warning: None,
             }),
-            HashComparison::Differs(found) => Err(BackupRunError::Differs {
+            HashKvComparison::Differs(found) => Err(BackupRunError::HashMismatch {
                 found,
                 expected,
                 revision: self.summary.current_revision,
             }),
-            HashComparison::Impossible(reason) => {
+            HashKvComparison::Impossible(reason) => {
                 let warning = format!("skipped the hash comparison with the member: {reason}");
                 Ok(not_compared(Some(now), Some(warning)))
             }

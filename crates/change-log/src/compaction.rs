@@ -20,7 +20,7 @@ const DAYS_BEFORE_THINNING: i64 = 2;
 const MAX_SPAN: SignedDuration = SignedDuration::from_hours(25);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StoredSegment {
+pub struct SegmentFileInfo {
     pub name: SegmentName,
     pub bytes: u64,
 }
@@ -28,70 +28,81 @@ pub struct StoredSegment {
 /// Sorts the segments and splits off those that another one covers, which a crash during a merge
 /// can leave behind. Returns `(kept, replaced)`.
 #[must_use]
-pub fn split_off_replaced(mut all: Vec<StoredSegment>) -> (Vec<StoredSegment>, Vec<StoredSegment>) {
-    all.sort_by_key(|StoredSegment { name, .. }| {
-        (name.life, name.after, Reverse(name.to), !name.is_thinned)
+pub fn split_off_replaced(
+    mut segments: Vec<SegmentFileInfo>,
+) -> (Vec<SegmentFileInfo>, Vec<SegmentFileInfo>) {
+    segments.sort_by_key(|SegmentFileInfo { name, .. }| {
+        (
+            name.incarnation,
+            name.after,
+            Reverse(name.to),
+            !name.is_thinned,
+        )
     });
     let mut last: Option<SegmentName> = None;
-    all.into_iter().partition(|StoredSegment { name, .. }| {
-        let is_new = last.is_none_or(|last| last.life != name.life || last.to < name.to);
-        if is_new {
-            last = Some(*name);
-        }
-        is_new
-    })
+    segments
+        .into_iter()
+        .partition(|SegmentFileInfo { name, .. }| {
+            let is_new =
+                last.is_none_or(|last| last.incarnation != name.incarnation || last.to < name.to);
+            if is_new {
+                last = Some(*name);
+            }
+            is_new
+        })
 }
 
 /// A range of segments to merge into one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SegmentMerge {
+pub struct SegmentMergePlan {
     pub segments: Range<usize>,
     /// Whether to omit objects that have no long-term value.
-    pub thins: bool,
+    pub is_thinning: bool,
 }
 
 /// Returns the next merge: first within a finished 12-minute period, then an hour, then a day.
 /// `stored` must be sorted. A merged segment is at most `max_bytes`, so that removing one never
 /// removes all history.
 #[must_use]
-pub fn next_merge(stored: &[StoredSegment], max_bytes: u64) -> Option<SegmentMerge> {
+pub fn next_merge(stored: &[SegmentFileInfo], max_bytes: u64) -> Option<SegmentMergePlan> {
     let newest = stored.last()?.name.until.as_second();
     let levels = [
         (SHORT_PERIOD_S, MIN_MERGED_EARLY, false),
         (HOUR_S, 2, false),
         (DAY_S, 2, true),
     ];
-    for (period_s, least, thins) in levels {
-        let period = |one: &StoredSegment| one.name.until.as_second().div_euclid(period_s);
-        let is_over = |one: &StoredSegment| {
-            if thins {
-                (newest.div_euclid(DAY_S) - period(one)).abs() >= DAYS_BEFORE_THINNING
+    for (period_s, min_len, is_thinning) in levels {
+        let period =
+            |segment: &SegmentFileInfo| segment.name.until.as_second().div_euclid(period_s);
+        let is_over = |segment: &SegmentFileInfo| {
+            if is_thinning {
+                (newest.div_euclid(DAY_S) - period(segment)).abs() >= DAYS_BEFORE_THINNING
             } else {
-                newest.div_euclid(period_s) != period(one)
+                newest.div_euclid(period_s) != period(segment)
             }
         };
         let mut start = 0;
         while let Some(first) = stored.get(start) {
             let mut bytes = first.bytes;
-            let follow = stored.iter().zip(stored.iter().skip(1)).skip(start);
-            let more = follow
+            let pairs = stored.iter().zip(stored.iter().skip(1)).skip(start);
+            let extra = pairs
                 .take(MAX_MERGED - 1)
-                .take_while(|(one, next)| {
+                .take_while(|(segment, next)| {
                     bytes = bytes.saturating_add(next.bytes);
-                    one.name.is_followed_by(&next.name)
+                    segment.name.is_followed_by(&next.name)
                         && period(next) == period(first)
-                        && (thins || one.name.is_thinned == next.name.is_thinned)
+                        && (is_thinning || segment.name.is_thinned == next.name.is_thinned)
                         && bytes <= max_bytes
                 })
                 .count();
-            let end = start + 1 + more;
+            let end = start + 1 + extra;
             let has_complete = stored
                 .get(start..end)
-                .is_some_and(|all| all.iter().any(|one| !one.name.is_thinned));
-            if is_over(first) && (end - start >= least || thins && has_complete) {
-                return Some(SegmentMerge {
+                .is_some_and(|segments| segments.iter().any(|segment| !segment.name.is_thinned));
+            if is_over(first) && (end - start >= min_len || is_thinning && has_complete) {
+                return Some(SegmentMergePlan {
                     segments: start..end,
-                    thins,
+                    is_thinning,
                 });
             }
             start = end;
@@ -103,12 +114,12 @@ pub fn next_merge(stored: &[StoredSegment], max_bytes: u64) -> Option<SegmentMer
 /// Returns how many of the oldest segments to remove so that the rest fit in `max_bytes` and
 /// `max_age`. The newest is always retained, because the log continues from it.
 #[must_use]
-pub fn count_expired(stored: &[StoredSegment], max_bytes: u64, max_age: SignedDuration) -> usize {
+pub fn count_expired(stored: &[SegmentFileInfo], max_bytes: u64, max_age: SignedDuration) -> usize {
     let (mut bytes, mut age) = (0u64, SignedDuration::ZERO);
-    let kept = stored.iter().rev().take_while(|one| {
-        bytes = bytes.saturating_add(one.bytes);
+    let kept = stored.iter().rev().take_while(|segment| {
+        bytes = bytes.saturating_add(segment.bytes);
         let fits = bytes <= max_bytes && age <= max_age;
-        let span = one.name.until.duration_since(one.name.since);
+        let span = segment.name.until.duration_since(segment.name.since);
         age = age.saturating_add(span.clamp(SignedDuration::ZERO, MAX_SPAN));
         fits
     });
@@ -124,17 +135,17 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// Returns contiguous five-minute segments of 1 MiB each.
-    fn segments(minutes: std::ops::Range<i64>) -> Vec<StoredSegment> {
-        let life = IncarnationId {
+    fn segments(minutes: std::ops::Range<i64>) -> Vec<SegmentFileInfo> {
+        let incarnation = IncarnationId {
             number: 1,
             cluster_id: 7,
         };
         let at = |minute: i64| Timestamp::from_second(1_800_000_000 / DAY_S * DAY_S + minute * 60);
         minutes
             .step_by(5)
-            .map(|minute| StoredSegment {
+            .map(|minute| SegmentFileInfo {
                 name: SegmentName {
-                    life,
+                    incarnation,
                     after: LogPosition::end_of(minute),
                     to: LogPosition::end_of(minute + 5),
                     since: at(minute).unwrap(),
@@ -147,18 +158,22 @@ mod tests {
     }
 
     /// Simulates merges until none is left.
-    fn settled(mut stored: Vec<StoredSegment>, max_bytes: u64) -> Vec<StoredSegment> {
-        while let Some(SegmentMerge { segments, thins }) = next_merge(&stored, max_bytes) {
+    fn settled(mut stored: Vec<SegmentFileInfo>, max_bytes: u64) -> Vec<SegmentFileInfo> {
+        while let Some(SegmentMergePlan {
+            segments,
+            is_thinning,
+        }) = next_merge(&stored, max_bytes)
+        {
             let merged = stored[segments.clone()].to_vec();
             let (first, last) = (merged[0].name, merged[merged.len() - 1].name);
             let name = SegmentName {
                 to: last.to,
                 until: last.until,
-                is_thinned: first.is_thinned || thins,
+                is_thinned: first.is_thinned || is_thinning,
                 ..first
             };
-            let bytes = merged.iter().map(|one| one.bytes).sum();
-            stored.splice(segments, [StoredSegment { name, bytes }]);
+            let bytes = merged.iter().map(|segment| segment.bytes).sum();
+            stored.splice(segments, [SegmentFileInfo { name, bytes }]);
         }
         stored
     }
@@ -167,26 +182,29 @@ mod tests {
     fn merges_a_week_without_thinning_last_two_days() {
         const WEEK: i64 = 7 * 24 * 60;
         let all = settled(segments(0..WEEK), u64::MAX);
-        let complete = all.iter().filter(|one| !one.name.is_thinned);
+        let complete = all.iter().filter(|segment| !segment.name.is_thinned);
         assert!(complete.clone().count() >= 24);
-        let from = complete.map(|one| one.name.after.main()).min().unwrap();
+        let from = complete
+            .map(|segment| segment.name.after.main())
+            .min()
+            .unwrap();
         assert!(from <= WEEK - 2 * 24 * 60 + 24 * 60, "{from}");
         assert!(all.len() < 70, "{}", all.len());
-        for (one, next) in all.iter().zip(&all[1..]) {
-            assert!(one.name.is_followed_by(&next.name));
+        for (segment, next) in all.iter().zip(&all[1..]) {
+            assert!(segment.name.is_followed_by(&next.name));
         }
         // The size cap keeps one removal from deleting all history.
         let small = settled(segments(0..WEEK), 100 * MIB);
-        assert!(small.iter().all(|one| one.bytes <= 100 * MIB));
+        assert!(small.iter().all(|segment| segment.bytes <= 100 * MIB));
     }
 
     #[test]
     fn merges_watch_segments_within_the_hour() {
         let mut all = segments(0..5 * 59);
         let start = all[0].name.since;
-        for (one, minute) in all.iter_mut().zip(0..) {
-            one.name.since = start + SignedDuration::from_mins(minute);
-            one.name.until = start + SignedDuration::from_mins(minute + 1);
+        for (segment, minute) in all.iter_mut().zip(0..) {
+            segment.name.since = start + SignedDuration::from_mins(minute);
+            segment.name.until = start + SignedDuration::from_mins(minute + 1);
         }
         assert_eq!(settled(all, u64::MAX).len(), 4 + 12);
     }
@@ -196,10 +214,10 @@ mod tests {
         let mut all = segments(0..600);
         all.remove(3);
         let all = settled(all, u64::MAX);
-        let follow = all.iter().zip(&all[1..]);
+        let pairs = all.iter().zip(&all[1..]);
         assert_eq!(
-            follow
-                .filter(|(one, next)| !one.name.is_followed_by(&next.name))
+            pairs
+                .filter(|(segment, next)| !segment.name.is_followed_by(&next.name))
                 .count(),
             1
         );
@@ -216,8 +234,8 @@ mod tests {
         assert_eq!(count_expired(&[], 0, days(7)), 0);
         let mut jumped = segments(0..6 * 24 * 60);
         let year = SignedDuration::from_hours(24 * 365);
-        for one in jumped.iter_mut().rev().take(5) {
-            one.name.until += year;
+        for segment in jumped.iter_mut().rev().take(5) {
+            segment.name.until += year;
         }
         jumped[6 * per_day - 6].name.until -= year;
         assert!(count_expired(&jumped, u64::MAX, days(7)) <= 5 * per_day);

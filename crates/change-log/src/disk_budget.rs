@@ -14,27 +14,27 @@ const TRACKED_DAYS: usize = 3;
 
 /// Returns the budget that the current free space alone would allow.
 #[must_use]
-pub fn budget_for_free_space(free_above_reserve_bytes: u64, own_bytes: u64) -> u64 {
-    let usable = free_above_reserve_bytes.saturating_add(own_bytes);
+pub fn budget_for_free_space(free_above_reserve_bytes: u64, log_bytes: u64) -> u64 {
+    let usable = free_above_reserve_bytes.saturating_add(log_bytes);
     (usable / FREE_SPACE_DIVISOR).min(MAX_BYTES)
 }
 
 /// The log's disk budget, tracked as the highest limit on each of the last few days.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DailyDiskLimits {
+pub struct RollingDiskBudget {
     /// The start of the newest day, which can be at any hour.
     since: Timestamp,
     /// In bytes, the newest day first.
     highest: Vec<u64>,
 }
 
-impl DailyDiskLimits {
+impl RollingDiskBudget {
     /// Creates the initial budget, which allows the log's current size plus a little growth.
     #[must_use]
-    pub fn new(own_bytes: u64) -> Self {
-        DailyDiskLimits {
+    pub fn new(log_bytes: u64) -> Self {
+        RollingDiskBudget {
             since: Timestamp::UNIX_EPOCH,
-            highest: vec![own_bytes.saturating_add(own_bytes / 8)],
+            highest: vec![log_bytes.saturating_add(log_bytes / 8)],
         }
     }
 
@@ -42,18 +42,18 @@ impl DailyDiskLimits {
     /// and a backward jump drops none.
     #[must_use]
     pub fn with_sample(&self, at: Timestamp, limit_now: u64) -> Self {
-        let mut seen = self.clone();
+        let mut updated = self.clone();
         let age = at.duration_since(self.since);
         if age >= DAY {
-            seen.highest.insert(0, limit_now);
-            seen.highest.truncate(TRACKED_DAYS);
-        } else if let Some(newest) = seen.highest.first_mut() {
+            updated.highest.insert(0, limit_now);
+            updated.highest.truncate(TRACKED_DAYS);
+        } else if let Some(newest) = updated.highest.first_mut() {
             *newest = limit_now.max(*newest);
         }
         if age.abs() >= DAY {
-            seen.since = at;
+            updated.since = at;
         }
-        seen
+        updated
     }
 
     #[must_use]
@@ -77,7 +77,7 @@ mod tests {
     fn only_lasting_shortage_shrinks_budget() {
         // The length of the shortage in hours, and the expected budget in MiB.
         for (shortage_h, wanted) in [(0, 100), (1, 100), (24, 100), (47, 100), (72, 1)] {
-            let mut limits = DailyDiskLimits::new(0);
+            let mut limits = RollingDiskBudget::new(0);
             for at in 0..30 {
                 limits = limits.with_sample(hour(at), budget_for_free_space(1000 * MIB, 0));
             }
@@ -90,14 +90,14 @@ mod tests {
 
     #[test]
     fn initial_budget_covers_existing_log() {
-        let limits =
-            DailyDiskLimits::new(80 * MIB).with_sample(hour(0), budget_for_free_space(0, 80 * MIB));
+        let limits = RollingDiskBudget::new(80 * MIB)
+            .with_sample(hour(0), budget_for_free_space(0, 80 * MIB));
         assert_eq!(limits.max_bytes(), 90 * MIB);
     }
 
     #[test]
     fn clock_jump_does_not_shrink_budget() {
-        let mut limits = DailyDiskLimits::new(0).with_sample(hour(0), 100 * MIB);
+        let mut limits = RollingDiskBudget::new(0).with_sample(hour(0), 100 * MIB);
         for at in [24 * 365, 0, 1, 2] {
             limits = limits.with_sample(hour(at), MIB);
         }
@@ -115,7 +115,7 @@ mod tests {
             r#"{{"since":"2026-11-22T00:00:00Z","highest":[{}]}}"#,
             u64::MAX
         );
-        let limits: DailyDiskLimits = serde_json::from_str(&json).unwrap();
+        let limits: RollingDiskBudget = serde_json::from_str(&json).unwrap();
         assert_eq!(limits.with_sample(hour(0), 0).max_bytes(), MAX_BYTES);
     }
 }

@@ -5,53 +5,54 @@
 //! implements the format (see `docs/reference/backup-format.md`); callers open the files.
 //!
 //! - [`SourceDatabase`], [`IngestStart`]: ingest the newest changes of a database.
-//! - [`WatchBatch`], [`ContinuityCheck`]: ingest the same changes from a watch.
+//! - [`WatchBatch`], [`WatchContinuityCheck`]: ingest the same changes from a watch.
 //! - [`key_index`]: finds the record that a change replaced.
 //! - [`Segment`], [`merge`]: read and merge the files of the log.
 //! - [`LogHistory`]: queries the versions of keys.
 //! - [`RollForwardChanges`], [`covered_until`]: roll a database forward to a later revision.
-//! - [`compaction`], [`DailyDiskLimits`]: decide what to merge, thin and remove, and the disk budget.
+//! - [`compaction`], [`RollingDiskBudget`]: decide what to merge, thin and remove, and the disk budget.
 
-mod batch;
-mod bounded_reader;
+mod change_batch;
 pub mod compaction;
-mod coverage;
-mod database;
+mod database_ingest;
 mod disk_budget;
-mod error;
-mod history;
-mod index_builder;
-mod ingest;
+mod key_history;
 pub mod key_index;
-mod merged_segments;
+mod key_index_builder;
 mod position;
 mod record;
-mod replay;
-mod revision_marks;
+mod revision_coverage;
+mod revision_time_index;
+mod roll_forward_changes;
 mod same_incarnation;
-mod segment;
+mod segment_error;
 mod segment_header;
+mod segment_merge;
 mod segment_name;
-mod watch;
-mod writer;
+mod segment_reader;
+mod segment_writer;
+mod source_database;
+mod watch_ingest;
+mod windowed_segment_reader;
 
-pub use batch::SegmentOptions;
-pub use coverage::covered_until;
-pub use database::{IngestError, SourceDatabase};
-pub use disk_budget::{DailyDiskLimits, budget_for_free_space};
-pub use error::SegmentError;
-pub use history::{BracketingMarks, KeyVersion, LogHistory, LoggedKeyState};
-pub use index_builder::build_key_index;
-pub use ingest::IngestStart;
-pub use merged_segments::{IndexedSegmentError, MergeError, MergedRecords, merge};
+pub use change_batch::SegmentWriteOptions;
+pub use database_ingest::IngestStart;
+pub use disk_budget::{RollingDiskBudget, budget_for_free_space};
+pub use key_history::{KeyVersion, LogHistory, LoggedKeyState, RevisionTimeBounds};
+pub use key_index_builder::build_key_index;
 pub use position::{LogPosition, ParsePositionError};
 pub use record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES};
-pub use replay::{RollForwardChanges, RollForwardError};
+pub use revision_coverage::covered_until;
+pub use roll_forward_changes::{RollForwardChanges, RollForwardError};
 pub use same_incarnation::is_same_incarnation;
-pub use segment::{Segment, SegmentCursor};
-pub use segment_header::{LastRecord, RaftProgress, RevisionMark, SegmentHeader};
+pub use segment_error::SegmentError;
+pub use segment_header::{LastRecordChecksum, RaftProgress, SegmentHeader, TimestampedRevision};
+pub use segment_merge::{MergeError, MultiSegmentCursor, MultiSegmentError, merge};
 pub use segment_name::{IncarnationId, ParseSegmentNameError, SegmentName};
-pub use watch::{
-    ContinuityCheck, Discontinuity, InvalidEvent, WatchBatch, WatchResponse, WatchedChange,
+pub use segment_reader::{Segment, SegmentCursor};
+pub use segment_writer::SegmentWriter;
+pub use source_database::{IngestError, SourceDatabase};
+pub use watch_ingest::{
+    Discontinuity, InvalidWatchEvent, WatchBatch, WatchContinuityCheck, WatchResponse,
+    WatchedChange,
 };
-pub use writer::SegmentWriter;

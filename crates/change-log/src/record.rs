@@ -2,7 +2,7 @@
 
 use etcd_file::bolt::ElementValue;
 use etcd_file::mvcc::{KeyValue, Revision};
-use etcd_file::wire::{length_prefixed, varint, write_varint};
+use etcd_file::protobuf_wire::{length_prefixed, varint, write_varint};
 use std::ops::Range;
 
 /// Larger records are stored without their value, to bound memory. etcd's default request limit is
@@ -118,12 +118,12 @@ impl RecordLocation {
             _ => varint(rest).map(|(main, rest)| (Some(main), rest))?,
         };
         let (stored, rest) = length_prefixed(rest)?;
-        let content = decode(stored)?;
+        let kv = decode(stored)?;
         let end = block.len() - rest.len();
         let stored = end - stored.len()..end;
         Some(RecordLocation {
             revision: Revision {
-                main: main.map_or(content.mod_revision, u64::cast_signed),
+                main: main.map_or(kv.mod_revision, u64::cast_signed),
                 sub: (head >> 2).cast_signed(),
             },
             kind: match head & 3 {
@@ -131,7 +131,7 @@ impl RecordLocation {
                 PUT_WITHOUT_VALUE => LogRecordKind::PutWithoutValue,
                 _ => LogRecordKind::Put,
             },
-            key: stored.start + content.key.start as usize..stored.start + content.key.end as usize,
+            key: stored.start + kv.key.start as usize..stored.start + kv.key.end as usize,
             stored,
         })
     }
@@ -156,15 +156,15 @@ pub(crate) fn has_any_prefix(key: &[u8], prefixes: impl IntoIterator<Item: AsRef
 }
 
 /// Encodes a record as etcd would store it with an empty value.
-pub(crate) fn without_value(key: &[u8], content: &KeyValue) -> Vec<u8> {
+pub(crate) fn without_value(key: &[u8], kv: &KeyValue) -> Vec<u8> {
     let mut out = vec![1 << 3 | 2];
     write_varint(&mut out, key.len() as u64);
     out.extend_from_slice(key);
     for (field, number) in [
-        (2, content.create_revision),
-        (3, content.mod_revision),
-        (4, content.version),
-        (6, content.lease),
+        (2, kv.create_revision),
+        (3, kv.mod_revision),
+        (4, kv.version),
+        (6, kv.lease),
     ] {
         if number != 0 {
             out.push(field << 3);

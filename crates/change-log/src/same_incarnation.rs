@@ -1,7 +1,7 @@
 //! Determines whether two databases are from the same incarnation of a cluster.
 
-use crate::database::{IngestError, SourceDatabase};
-use etcd_file::mvcc::{KeyValue, RecordKey, Revision};
+use crate::source_database::{IngestError, SourceDatabase};
+use etcd_file::mvcc::{KeyValue, Revision, RevisionKey};
 use std::collections::BTreeMap;
 
 /// This many keys with the same create revisions are no coincidence.
@@ -13,14 +13,14 @@ const KEYS_TO_COMPARE: usize = 64;
 /// The later database's newest record at or before the earlier one's revision must be in both. If
 /// compaction has removed all such records, the keys' create revisions are compared instead.
 pub fn is_same_incarnation(
-    one: &SourceDatabase<'_>,
-    other: &SourceDatabase<'_>,
+    first: &SourceDatabase<'_>,
+    second: &SourceDatabase<'_>,
 ) -> Result<Option<bool>, IngestError> {
-    let (own, others) = (one.revision()?, other.revision()?);
-    let (later, earlier, revision) = if own < others {
-        (other, one, own)
+    let (first_rev, second_rev) = (first.revision()?, second.revision()?);
+    let (later, earlier, revision) = if first_rev < second_rev {
+        (second, first, first_rev)
     } else {
-        (one, other, others)
+        (first, second, second_rev)
     };
     match has_same_record(later, earlier, revision)? {
         None => has_same_keys(later, earlier, revision),
@@ -42,14 +42,14 @@ fn has_same_record(
     let Some(item) = records.next()? else {
         return Ok(None);
     };
-    let last = RecordKey::parse(item.key)?;
+    let last = RevisionKey::parse(item.key)?;
     if last.revision >= next {
         return Ok(None);
     }
-    let own = later.record(&mut records, last.revision)?;
-    let found = earlier.record(&mut earlier_records, last.revision)?;
-    Ok(match (own, found) {
-        (Some((_, own)), Some((_, found))) => Some(own == found),
+    let in_later = later.record(&mut records, last.revision)?;
+    let in_earlier = earlier.record(&mut earlier_records, last.revision)?;
+    Ok(match (in_later, in_earlier) {
+        (Some((_, in_later)), Some((_, in_earlier))) => Some(in_later == in_earlier),
         // Only some versions of etcd remove a tombstone when they compact.
         _ if last.tombstone && last.revision.main <= earlier.compacted().main() => None,
         _ => Some(false),
@@ -64,25 +64,25 @@ fn has_same_keys(
     revision: i64,
 ) -> Result<Option<bool>, IngestError> {
     // Use the newest keys, because a cluster restored from older data shares the oldest ones.
-    let mut wanted: BTreeMap<i64, Vec<u8>> = BTreeMap::new();
+    let mut unmatched: BTreeMap<i64, Vec<u8>> = BTreeMap::new();
     for_each_put(later, &mut |key, created| {
         if created <= revision {
-            wanted.insert(created, key);
-            if wanted.len() > KEYS_TO_COMPARE {
-                wanted.pop_first();
+            unmatched.insert(created, key);
+            if unmatched.len() > KEYS_TO_COMPARE {
+                unmatched.pop_first();
             }
         }
     })?;
-    if wanted.is_empty() {
+    if unmatched.is_empty() {
         return Ok(None);
     }
-    let count = wanted.len();
+    let count = unmatched.len();
     for_each_put(earlier, &mut |key, created| {
-        if wanted.get(&created) == Some(&key) {
-            wanted.remove(&created);
+        if unmatched.get(&created) == Some(&key) {
+            unmatched.remove(&created);
         }
     })?;
-    if !wanted.is_empty() {
+    if !unmatched.is_empty() {
         return Ok(Some(false));
     }
     // Clusters that were set up in the same way share a few keys.
@@ -98,11 +98,11 @@ fn for_each_put(
         return Ok(());
     };
     while let Some(mut item) = records.next()? {
-        if RecordKey::parse(item.key)?.tombstone {
+        if RevisionKey::parse(item.key)?.tombstone {
             continue;
         }
-        let content = KeyValue::decode(&mut item.value)?;
-        each(item.value.read_range(content.key)?, content.create_revision);
+        let kv = KeyValue::decode(&mut item.value)?;
+        each(item.value.read_range(kv.key)?, kv.create_revision);
     }
     Ok(())
 }

@@ -11,22 +11,22 @@ pub(crate) const VERSION: u32 = 1;
 
 /// A time at which the database was observed, and its newest revision at that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct RevisionMark {
+pub struct TimestampedRevision {
     pub revision: i64,
     pub at: Timestamp,
 }
 
-impl RevisionMark {
+impl TimestampedRevision {
     /// Truncates the time to the second, as in segment names.
     pub(crate) fn new(revision: i64, at: Timestamp) -> Self {
         let at = Timestamp::from_second(at.as_second()).unwrap_or(at);
-        RevisionMark { revision, at }
+        TimestampedRevision { revision, at }
     }
 }
 
 /// Identifies a segment's last record. Another incarnation has a different one at this revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct LastRecord {
+pub struct LastRecordChecksum {
     pub revision: i64,
     pub sub: i64,
     /// CRC-32C of the record as etcd stored it.
@@ -40,19 +40,20 @@ pub struct RaftProgress {
     pub index: u64,
 }
 
-/// The header of a segment. `life`, `cluster_id`, `after` and `to` match the segment's name.
+/// The header of a segment. `incarnation`, `cluster_id`, `after` and `to` match the segment's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentHeader {
     pub version: u32,
-    pub life: u64,
+    #[serde(rename = "life")]
+    pub incarnation: u64,
     /// 16 hex digits.
     pub cluster_id: String,
     pub after: String,
     pub to: String,
     /// The times at which the database was observed. Includes the last one before the segment,
     /// unless there is a gap.
-    pub marks: Vec<RevisionMark>,
-    pub last: LastRecord,
+    pub marks: Vec<TimestampedRevision>,
+    pub last: LastRecordChecksum,
     pub progress: RaftProgress,
     pub records: u64,
     /// The number of changed keys that existed before but whose previous record is missing.
@@ -72,8 +73,8 @@ impl SegmentHeader {
     pub fn name(&self) -> Option<SegmentName> {
         let position = |text: &str| text.parse::<LogPosition>().ok();
         Some(SegmentName {
-            life: IncarnationId {
-                number: self.life,
+            incarnation: IncarnationId {
+                number: self.incarnation,
                 cluster_id: u64::from_str_radix(&self.cluster_id, 16).ok()?,
             },
             after: position(&self.after)?,

@@ -21,7 +21,7 @@ pub struct IncarnationId {
 /// A parsed segment file name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentName {
-    pub life: IncarnationId,
+    pub incarnation: IncarnationId,
     /// The exclusive start of the covered changes.
     pub after: LogPosition,
     /// The inclusive end of the covered changes.
@@ -38,14 +38,14 @@ impl SegmentName {
     /// Returns a key that sorts segments in the order in which they were logged.
     #[must_use]
     pub fn sort_key(&self) -> (IncarnationId, LogPosition, LogPosition) {
-        (self.life, self.after, self.to)
+        (self.incarnation, self.after, self.to)
     }
 
     /// Returns whether there is no gap before `next`. The two can overlap if this segment was
     /// temporarily unreadable.
     #[must_use]
     pub fn is_followed_by(&self, next: &SegmentName) -> bool {
-        self.life == next.life && self.to >= next.after
+        self.incarnation == next.incarnation && self.to >= next.after
     }
 }
 
@@ -55,8 +55,8 @@ impl fmt::Display for SegmentName {
         write!(
             f,
             "{}-{:016x}-{}-{}-{}-{}.{}",
-            self.life.number,
-            self.life.cluster_id,
+            self.incarnation.number,
+            self.incarnation.cluster_id,
             self.after,
             self.to,
             time(self.since),
@@ -86,10 +86,10 @@ impl FromStr for SegmentName {
 }
 
 fn parse(text: &str) -> Option<SegmentName> {
-    let (parts, ending) = text.rsplit_once('.')?;
+    let (parts, extension) = text.rsplit_once('.')?;
     let mut parts = parts.split('-');
     let mut next = || parts.next();
-    let life = IncarnationId {
+    let incarnation = IncarnationId {
         number: next()?.parse().ok()?,
         cluster_id: u64::from_str_radix(next()?, 16).ok()?,
     };
@@ -99,12 +99,12 @@ fn parse(text: &str) -> Option<SegmentName> {
         Some(time.to_zoned(TimeZone::UTC).ok()?.timestamp())
     };
     Some(SegmentName {
-        life,
+        incarnation,
         after,
         to,
         since: time(next()?)?,
         until: time(next()?)?,
-        is_thinned: match ending {
+        is_thinned: match extension {
             COMPLETE_EXTENSION => false,
             THINNED_EXTENSION => true,
             _ => return None,

@@ -42,7 +42,7 @@ impl ApiGroup {
 /// Use `Api::all_with` with the cluster's group; `Api::all` always uses our own.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
 #[serde(bound = "K::Spec: Serialize + DeserializeOwned, K::Status: Serialize + DeserializeOwned")]
-pub struct GroupedResource<K: HasSpec + HasStatus> {
+pub struct DynamicGroupResource<K: HasSpec + HasStatus> {
     #[serde(flatten)]
     types: Option<TypeMeta>,
     pub metadata: ObjectMeta,
@@ -51,12 +51,12 @@ pub struct GroupedResource<K: HasSpec + HasStatus> {
     pub status: Option<K::Status>,
 }
 
-impl<K> GroupedResource<K>
+impl<K> DynamicGroupResource<K>
 where
     K: Resource<DynamicType = ()> + HasSpec + HasStatus,
 {
     pub fn new(group: ApiGroup, name: &str, spec: K::Spec) -> Self {
-        GroupedResource {
+        DynamicGroupResource {
             types: Some(TypeMeta {
                 api_version: Self::api_version(&group).into(),
                 kind: Self::kind(&group).into(),
@@ -71,7 +71,7 @@ where
     }
 }
 
-impl<K> Resource for GroupedResource<K>
+impl<K> Resource for DynamicGroupResource<K>
 where
     K: Resource<DynamicType = ()> + HasSpec + HasStatus,
 {

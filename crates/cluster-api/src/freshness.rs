@@ -15,7 +15,7 @@ const MAX_MESSAGE_CHARS: usize = 400;
 const MAX_LISTED_NODES: usize = 5;
 
 #[derive(Debug, Clone)]
-pub struct NodeObservation<'n> {
+pub struct NodeFreshnessInput<'n> {
     pub name: &'n str,
     /// The time from which the schedule applies to this node.
     pub covered_since: Timestamp,
@@ -49,7 +49,7 @@ pub enum NodeFreshness {
 pub fn evaluate_node(
     schedule: &Schedule,
     zone: &TimeZone,
-    node: &NodeObservation<'_>,
+    node: &NodeFreshnessInput<'_>,
     now: Timestamp,
 ) -> NodeFreshness {
     let reported = node.reported;
@@ -63,11 +63,11 @@ pub fn evaluate_node(
         // A node with a verified backup had a member, so it is still expected to take backups.
         Some(NodeMember::None) if verified.is_none() => {
             let attempt = reported.and_then(|reported| reported.last_attempt.as_ref());
-            let why = attempt.map(|attempt| attempt.message.as_str());
-            let why = why.filter(|why| !why.is_empty());
-            let why = why.map_or_else(String::new, |why| format!(": {why}"));
+            let detail = attempt.map(|attempt| attempt.message.as_str());
+            let detail = detail.filter(|detail| !detail.is_empty());
+            let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
             return NodeFreshness::NotApplicable(truncate_message(&format!(
-                "no etcd member on this node{why}"
+                "no etcd member on this node{detail}"
             )));
         }
         _ => {}
@@ -90,9 +90,9 @@ pub fn evaluate_node(
 }
 
 /// Explains why a node's backups are stale, using the most likely cause.
-fn stale_reason(node: &NodeObservation<'_>) -> String {
+fn stale_reason(node: &NodeFreshnessInput<'_>) -> String {
     let reported = node.reported;
-    let has = match reported.and_then(|reported| reported.last_verified.as_ref()) {
+    let latest = match reported.and_then(|reported| reported.last_verified.as_ref()) {
         Some(newest) => format!(
             "the most recent verified backup finished at {}",
             newest.finished_at
@@ -116,12 +116,12 @@ fn stale_reason(node: &NodeObservation<'_>) -> String {
          may be stuck or unable to reach the API server)"
             .into()
     };
-    truncate_message(&format!("{has}; {reason}"))
+    truncate_message(&format!("{latest}; {reason}"))
 }
 
 /// Explains why the backups of an additional etcd instance are stale.
 fn other_etcd_stale_reason(etcd: &OtherEtcdStatus) -> String {
-    let has = match &etcd.last_verified {
+    let latest = match &etcd.last_verified {
         Some(newest) => format!(
             "the most recent verified backup of etcd instance {} finished at {}",
             etcd.name, newest.finished_at
@@ -130,7 +130,7 @@ fn other_etcd_stale_reason(etcd: &OtherEtcdStatus) -> String {
     };
     let problem = etcd.problem.as_ref();
     let problem = problem.map_or_else(String::new, |problem| format!("; {problem}"));
-    truncate_message(&format!("{has}{problem}"))
+    truncate_message(&format!("{latest}{problem}"))
 }
 
 /// Truncates text from a node or container, and joins its lines, for use in a message.
@@ -152,7 +152,7 @@ pub struct FreshnessSummary {
     /// Stays the same as long as the state does.
     pub message: String,
     /// When to reevaluate if nothing changes first.
-    pub look_again_at: Option<Timestamp>,
+    pub recheck_at: Option<Timestamp>,
 }
 
 /// Combines the verdicts of all control-plane nodes, sorted by name.
@@ -161,18 +161,20 @@ pub fn summarize_nodes(verdicts: &[(&str, NodeFreshness)]) -> FreshnessSummary {
     let mut stale = Vec::new();
     let mut not_applicable = Vec::new();
     let (mut fresh, mut pending) = (0usize, Vec::new());
-    let mut look_again_at: Option<Timestamp> = None;
+    let mut recheck_at: Option<Timestamp> = None;
     for (node, verdict) in verdicts {
         match verdict {
-            NodeFreshness::Stale(why) => stale.push(format!("{node}: {why}")),
-            NodeFreshness::NotApplicable(why) => not_applicable.push(format!("{node}: {why}")),
+            NodeFreshness::Stale(detail) => stale.push(format!("{node}: {detail}")),
+            NodeFreshness::NotApplicable(detail) => {
+                not_applicable.push(format!("{node}: {detail}"))
+            }
             NodeFreshness::Fresh { until } => {
                 fresh += 1;
-                look_again_at = earlier(look_again_at, *until);
+                recheck_at = earlier(recheck_at, *until);
             }
             NodeFreshness::Pending { until } => {
                 pending.push(*node);
-                look_again_at = earlier(look_again_at, *until);
+                recheck_at = earlier(recheck_at, *until);
             }
         }
     }
@@ -204,29 +206,32 @@ pub fn summarize_nodes(verdicts: &[(&str, NodeFreshness)]) -> FreshnessSummary {
         degraded,
         reason,
         message,
-        look_again_at,
+        recheck_at,
     }
 }
 
 /// Appends the nodes where tiered retention is off, and why, unless the summary is degraded.
 #[must_use]
 pub fn with_tiered_retention_note(
-    mut judged: FreshnessSummary,
-    off: &[(&str, &str)],
+    mut summary: FreshnessSummary,
+    disabled: &[(&str, &str)],
 ) -> FreshnessSummary {
-    let Some((_, why)) = off.first().filter(|_| !judged.degraded) else {
-        return judged;
+    let Some((_, reason)) = disabled.first().filter(|_| !summary.degraded) else {
+        return summary;
     };
-    let named = off.iter().take(MAX_LISTED_NODES).map(|(node, _)| *node);
-    let mut nodes = named.collect::<Vec<_>>().join(", ");
-    if off.len() > MAX_LISTED_NODES {
-        nodes += &format!(" and {} more", off.len() - MAX_LISTED_NODES);
+    let listed = disabled
+        .iter()
+        .take(MAX_LISTED_NODES)
+        .map(|(node, _)| *node);
+    let mut nodes = listed.collect::<Vec<_>>().join(", ");
+    if disabled.len() > MAX_LISTED_NODES {
+        nodes += &format!(" and {} more", disabled.len() - MAX_LISTED_NODES);
     }
-    judged.message += &format!(
+    summary.message += &format!(
         "; hourly and daily backups are not being retained on {nodes}: {}",
-        truncate_message(why)
+        truncate_message(reason)
     );
-    judged
+    summary
 }
 
 fn nodes_have(nodes: usize) -> String {
@@ -236,16 +241,16 @@ fn nodes_have(nodes: usize) -> String {
     }
 }
 
-fn earlier(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp> {
-    one.into_iter().chain(other).min()
+fn earlier(first: Option<Timestamp>, second: Option<Timestamp>) -> Option<Timestamp> {
+    first.into_iter().chain(second).min()
 }
 
 fn join_problems(problems: &[String]) -> String {
-    let named = problems.get(..MAX_LISTED_NODES).unwrap_or(problems);
-    let named = named.join(". ");
+    let listed = problems.get(..MAX_LISTED_NODES).unwrap_or(problems);
+    let listed = listed.join(". ");
     match problems.len().saturating_sub(MAX_LISTED_NODES) {
-        0 => named,
-        more => format!("{named} (and {more} more)"),
+        0 => listed,
+        more => format!("{listed} (and {more} more)"),
     }
 }
 
@@ -293,8 +298,8 @@ mod tests {
     fn node<'n>(
         reported: Option<&'n NodeBackupStatus>,
         advanced_at: Option<&str>,
-    ) -> NodeObservation<'n> {
-        NodeObservation {
+    ) -> NodeFreshnessInput<'n> {
+        NodeFreshnessInput {
             name: "a",
             covered_since: at("2026-11-22T00:00:00Z"),
             reported,
@@ -303,7 +308,7 @@ mod tests {
         }
     }
 
-    fn verdict(node: &NodeObservation<'_>, now: &str) -> NodeFreshness {
+    fn verdict(node: &NodeFreshnessInput<'_>, now: &str) -> NodeFreshness {
         let schedule = Schedule::parse("*/5 * * * *").unwrap();
         evaluate_node(&schedule, &TimeZone::UTC, node, at(now))
     }

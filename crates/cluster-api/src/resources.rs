@@ -9,7 +9,7 @@
 // kube's derive repeats each `pub struct` in a private module, which triggers this lint.
 #![allow(unreachable_pub)]
 
-use crate::api_group::{ApiGroup, GroupedResource};
+use crate::api_group::{ApiGroup, DynamicGroupResource};
 use crate::offsite_target::OffsiteTarget;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
@@ -41,8 +41,8 @@ pub const MAX_OTHER_ETCD_ENTRIES: usize = 8;
 /// The maximum number of backups in a `NodeBackup` status.
 pub const MAX_NODE_BACKUP_ENTRIES: usize = 20;
 
-pub type Backup = GroupedResource<BackupDefinition>;
-pub type EtcdBackup = GroupedResource<EtcdBackupDefinition>;
+pub type Backup = DynamicGroupResource<BackupDefinition>;
+pub type EtcdBackup = DynamicGroupResource<EtcdBackupDefinition>;
 
 /// The desired backup configuration. The Backup named "default" stores backups on the local disk of
 /// every control-plane node. Any other Backup stores them in a PersistentVolumeClaim, or on the
@@ -79,12 +79,12 @@ pub struct EtcdBackupPolicy {
     /// The backup schedule, as a five-field cron expression or a descriptor such as @hourly.
     /// Defaults to every five minutes.
     #[serde(skip_serializing_if = "String::is_empty")]
-    #[schemars(length(max = 512), extend("x-kubernetes-validations" = crate::admission::schedule_rules()))]
+    #[schemars(length(max = 512), extend("x-kubernetes-validations" = crate::cel_rules::schedule_rules()))]
     pub schedule: String,
     /// The IANA time zone in which the schedule is interpreted, such as Europe/Berlin. Defaults to
     /// UTC.
     #[serde(skip_serializing_if = "String::is_empty")]
-    #[schemars(length(max = 64), extend("x-kubernetes-validations" = crate::admission::time_zone_rules()))]
+    #[schemars(length(max = 64), extend("x-kubernetes-validations" = crate::cel_rules::time_zone_rules()))]
     pub time_zone: String,
     /// The policy that determines which backups are retained. The latest verified backup is always
     /// retained. By default, the latest 15 backups are retained, or the latest 3 for the Backup
@@ -547,13 +547,13 @@ pub struct Attempt {
 /// default.
 #[must_use]
 pub fn crds(group: ApiGroup) -> [CustomResourceDefinition; 4] {
-    let mut all = [
+    let mut definitions = [
         BackupDefinition::crd(),
         EtcdBackupDefinition::crd(),
         NodeBackup::crd(),
         OffsiteTarget::crd(),
     ];
-    for definition in &mut all {
+    for definition in &mut definitions {
         if group == ApiGroup::Lifeboat {
             definition.spec.group = ApiGroup::OWN.into();
             let name = format!("{}.{}", definition.spec.names.plural, ApiGroup::OWN);
@@ -566,7 +566,7 @@ pub fn crds(group: ApiGroup) -> [CustomResourceDefinition; 4] {
             }
         }
     }
-    all
+    definitions
 }
 
 fn remove_defaults(schema: &mut JSONSchemaProps) {

@@ -14,7 +14,7 @@ use policy::schedule::cron::Schedule;
 
 /// A valid `Backup` with all defaults filled in.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ValidBackup {
+pub struct ValidatedBackupSpec {
     /// The schedule as written, or the default. It parses, and is due within five years.
     pub schedule: String,
     /// The time zone as written, or the default. It is in the time zone database.
@@ -25,11 +25,11 @@ pub struct ValidBackup {
     pub pvc_name: Option<String>,
 }
 
-impl ValidBackup {
+impl ValidatedBackupSpec {
     /// Returns the defaults of `Backup/default`.
     #[must_use]
     pub fn for_default_backup() -> Self {
-        ValidBackup {
+        ValidatedBackupSpec {
             schedule: DEFAULT_SCHEDULE.into(),
             time_zone: DEFAULT_TIME_ZONE.into(),
             policy: RetentionLimit::Number(DEFAULT_BACKUP_RETENTION_NUMBER.unsigned_abs().into()),
@@ -41,10 +41,10 @@ impl ValidBackup {
 /// Explains why a `Backup` is invalid and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct InvalidBackup(String);
+pub struct InvalidBackupSpec(String);
 
-pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBackup> {
-    let invalid = |problem: String| Err(InvalidBackup(problem));
+pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidatedBackupSpec, InvalidBackupSpec> {
+    let invalid = |problem: String| Err(InvalidBackupSpec(problem));
     let etcd = &spec.etcd;
     let or_default =
         |text: &str, default: &str| if text.is_empty() { default } else { text }.to_string();
@@ -104,7 +104,7 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
              only lowercase letters, digits, dashes and dots"
         ));
     }
-    Ok(ValidBackup {
+    Ok(ValidatedBackupSpec {
         policy: validate_retention(etcd.retention_policy.as_ref(), default_number)?,
         schedule,
         time_zone,
@@ -115,25 +115,25 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
 fn validate_retention(
     retention: Option<&RetentionPolicy>,
     default_number: i32,
-) -> Result<RetentionLimit, InvalidBackup> {
+) -> Result<RetentionLimit, InvalidBackupSpec> {
     let at_least_one = |field: &str, value: i32| {
         u64::try_from(value)
             .ok()
             .filter(|value| *value >= 1)
             .ok_or_else(|| {
-                InvalidBackup(format!(
+                InvalidBackupSpec(format!(
                     "spec.etcd.retentionPolicy.{field} must be at least 1, found {value}"
                 ))
             })
     };
     let misplaced = |field: &str, kind: &str| {
-        InvalidBackup(format!(
+        InvalidBackupSpec(format!(
             "spec.etcd.retentionPolicy.{field} can only be set when retentionType is \
              {kind}; remove the field or change retentionType"
         ))
     };
-    let number = |set: Option<&RetentionNumber>| {
-        let value = set.and_then(|set| set.max_number_of_backups);
+    let number = |limit: Option<&RetentionNumber>| {
+        let value = limit.and_then(|limit| limit.max_number_of_backups);
         at_least_one(
             "retentionNumber.maxNumberOfBackups",
             value.unwrap_or(default_number),
@@ -147,15 +147,15 @@ fn validate_retention(
             Err(misplaced("retentionNumber", "RetentionNumber"))
         }
         RetentionType::RetentionSize => {
-            let set = retention.retention_size.as_ref();
-            let value = set.and_then(|set| set.max_size_of_backups_gb);
+            let limit = retention.retention_size.as_ref();
+            let value = limit.and_then(|limit| limit.max_size_of_backups_gb);
             let gib = at_least_one(
                 "retentionSize.maxSizeOfBackupsGb",
                 value.unwrap_or(DEFAULT_RETENTION_SIZE_GB),
             )?;
             Ok(RetentionLimit::SizeBytes(gib.saturating_mul(1 << 30)))
         }
-        RetentionType::Other => Err(InvalidBackup(
+        RetentionType::Other => Err(InvalidBackupSpec(
             "unsupported value for spec.etcd.retentionPolicy.retentionType: this version of \
              etcd-lifeboat supports only RetentionNumber and RetentionSize"
                 .into(),
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn validate_json(name: &str, etcd: Value) -> Result<ValidBackup, String> {
+    fn validate_json(name: &str, etcd: Value) -> Result<ValidatedBackupSpec, String> {
         let spec = serde_json::from_value(json!({"etcd": etcd})).unwrap();
         validate(name, &spec).map_err(|error| error.to_string())
     }
@@ -183,7 +183,7 @@ mod tests {
             ("*/5 * * * *", "UTC")
         );
         assert_eq!(default.policy, RetentionLimit::Number(3));
-        assert_eq!(default, ValidBackup::for_default_backup());
+        assert_eq!(default, ValidatedBackupSpec::for_default_backup());
         assert_eq!(
             validate_json("weekly", json!({})).unwrap().policy,
             RetentionLimit::Number(15)

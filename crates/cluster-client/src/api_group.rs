@@ -1,9 +1,9 @@
 //! Detects the API group of a cluster's `Backup`s, and finds ignored objects in the other group.
 
-use crate::crd_schema::is_served;
-use crate::legacy_crds::leftover_crds;
-use crate::lenient_decode::Lenient;
-use crate::names::is_managed_by_us;
+use crate::crd_compatibility::is_served;
+use crate::legacy_crd_ownership::leftover_crds;
+use crate::lenient_decode::MaybeParsed;
+use crate::object_names::is_managed_by_us;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -70,13 +70,13 @@ pub struct IgnoredObject {
 
 /// Lists the `Backup`s and `EtcdBackup`s in the inactive group. Returns nothing if that group does
 /// not exist or cannot be read.
-pub async fn list_ignored_objects(client: &Client, in_force: ApiGroup) -> Vec<IgnoredObject> {
-    if in_force == ApiGroup::Lifeboat && belong_to_openshift(client).await.unwrap_or(true) {
+pub async fn list_ignored_objects(client: &Client, active: ApiGroup) -> Vec<IgnoredObject> {
+    if active == ApiGroup::Lifeboat && belong_to_openshift(client).await.unwrap_or(true) {
         return Vec::new();
     }
-    let mut all = list_ignored_kind::<Backup>(client, in_force).await;
-    all.extend(list_ignored_kind::<EtcdBackup>(client, in_force).await);
-    all
+    let mut ignored = list_ignored_kind::<Backup>(client, active).await;
+    ignored.extend(list_ignored_kind::<EtcdBackup>(client, active).await);
+    ignored
 }
 
 /// Returns whether the objects in the legacy groups are meant for OpenShift's own operator.
@@ -94,23 +94,23 @@ async fn belong_to_openshift(client: &Client) -> Result<bool, kube::Error> {
     )
 }
 
-async fn list_ignored_kind<K>(client: &Client, in_force: ApiGroup) -> Vec<IgnoredObject>
+async fn list_ignored_kind<K>(client: &Client, active: ApiGroup) -> Vec<IgnoredObject>
 where
     K: Resource<DynamicType = ApiGroup> + DeserializeOwned + Clone + Debug,
 {
-    let other = in_force.other();
-    let all: Api<Lenient<K>> = Api::all_with(client.clone(), &other);
-    let found = all.list(&ListParams::default()).await;
-    let ignored = |object: Lenient<K>| IgnoredObject {
+    let other = active.other();
+    let api: Api<MaybeParsed<K>> = Api::all_with(client.clone(), &other);
+    let listed = api.list(&ListParams::default()).await;
+    let ignored = |object: MaybeParsed<K>| IgnoredObject {
         problem: format!(
             "{} {} is ignored because the operator uses a different API group on this \
              cluster. Recreate it with apiVersion {}, or run `kubectl lifeboat \
              move-resources` to migrate all resources",
             K::kind(&other),
             object.name_any(),
-            K::api_version(&in_force)
+            K::api_version(&active)
         ),
         object: object.object_ref(&other),
     };
-    found.into_iter().flatten().map(ignored).collect()
+    listed.into_iter().flatten().map(ignored).collect()
 }

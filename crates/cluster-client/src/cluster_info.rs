@@ -1,11 +1,11 @@
 //! Detects a cluster's platform, node layout, operator namespace and API group.
 
 use crate::api_group::{OPENSHIFT_CONFIG, read_group};
-use crate::crd_schema::{CrdProblems, LegacyCrdState, is_served, read_legacy_crds};
+use crate::crd_compatibility::{CrdIncompatibilities, LegacyCrdState, is_served, read_legacy_crds};
 use crate::error::none_if_forbidden;
 use crate::lenient_decode;
-use crate::lenient_decode::Lenient;
-use crate::names::CONTROL_PLANE_ROLE_LABELS;
+use crate::lenient_decode::MaybeParsed;
+use crate::object_names::CONTROL_PLANE_ROLE_LABELS;
 use crate::operator_namespace;
 use crate::watch::watch_objects;
 use cluster_api::api_group::ApiGroup;
@@ -18,8 +18,8 @@ use kube::api::{Api, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::watcher;
 pub use platform::Platform;
-use platform::kubeadm::ClusterConfiguration;
-use platform::{NodeLayout, PlatformHints, detect_cluster_platform};
+use platform::kubeadm::KubeadmEtcdSettings;
+use platform::{NodeFileLayout, PlatformHints, detect_cluster_platform};
 use serde_json::Value;
 
 /// The SecurityContextConstraints API, which OpenShift and MicroShift serve.
@@ -48,14 +48,14 @@ pub const EXTERNAL_CONTROL_PLANE_MESSAGE: &str = "backups are disabled: this clu
 pub struct ClusterInfo {
     pub platform: Platform,
     /// The default node layout, which a flag or node label can override.
-    pub layout: NodeLayout,
+    pub layout: NodeFileLayout,
     /// Whether kubeadm or kubespray runs etcd as a dedicated user.
-    pub etcd_has_a_user: bool,
+    pub has_etcd_user: bool,
     /// The namespace of the active operator.
     pub namespace: String,
     /// Whether the control plane, including etcd, is hosted outside this cluster.
     pub external: bool,
-    pub api_problems: CrdProblems,
+    pub api_problems: CrdIncompatibilities,
     /// The API group of `Backup` and `EtcdBackup`.
     pub group: ApiGroup,
 }
@@ -87,12 +87,12 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
     let info = node.status.and_then(|status| status.node_info);
     let info = info.unwrap_or_default();
     let kubeadm = if openshift {
-        ClusterConfiguration::default()
+        KubeadmEtcdSettings::default()
     } else {
         kubeadm_configuration(client).await?
     };
     let (group, api_problems) = match read_group(client).await? {
-        ApiGroup::Lifeboat => (ApiGroup::Lifeboat, CrdProblems::default()),
+        ApiGroup::Lifeboat => (ApiGroup::Lifeboat, CrdIncompatibilities::default()),
         ApiGroup::OpenShift => {
             let gate = gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE));
             choose_group(openshift, gate, read_legacy_crds(client).await?)
@@ -107,31 +107,35 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
         node_labels: labels.into_keys().collect(),
         etcd_ca_file: kubeadm.etcd_ca_file,
     });
-    let home = operator_namespace::read(client, openshift).await?;
+    let namespaces = operator_namespace::read(client, openshift).await?;
     Ok(ClusterInfo {
         platform,
         layout,
-        etcd_has_a_user: kubeadm.etcd_has_a_user,
+        has_etcd_user: kubeadm.has_etcd_user,
         external: infrastructure.is_some_and(|cluster| is_external(&cluster.data)),
         api_problems,
         group,
-        namespace: home.namespace.into(),
+        namespace: namespaces.namespace.into(),
     })
 }
 
 /// Decides whether an installation can stay in the legacy groups. On OpenShift we never create
 /// their CRDs, and with the feature gate on, OpenShift's own operator acts on their objects.
-fn choose_group(openshift: bool, gate: bool, crds: [LegacyCrdState; 2]) -> (ApiGroup, CrdProblems) {
+fn choose_group(
+    openshift: bool,
+    gate: bool,
+    crds: [LegacyCrdState; 2],
+) -> (ApiGroup, CrdIncompatibilities) {
     let is_usable = crds.iter().all(|crd| *crd == LegacyCrdState::Usable);
     let [backup, request] = crds;
     if (openshift && (gate || !is_usable)) || matches!(backup, LegacyCrdState::Incompatible(_)) {
-        return (ApiGroup::Lifeboat, CrdProblems::default());
+        return (ApiGroup::Lifeboat, CrdIncompatibilities::default());
     }
     let etcd_backup = match request {
         LegacyCrdState::Incompatible(problem) => Some(problem),
         LegacyCrdState::Usable | LegacyCrdState::Missing => None,
     };
-    (ApiGroup::OpenShift, CrdProblems { etcd_backup })
+    (ApiGroup::OpenShift, CrdIncompatibilities { etcd_backup })
 }
 
 /// Returns whether OpenShift's own operator acts on the objects in the legacy groups.
@@ -142,11 +146,11 @@ pub async fn is_openshift_gate_on(client: &Client) -> Result<bool, kube::Error> 
 
 /// Returns a control-plane node, or any node if none has a role label.
 async fn control_plane_node(client: &Client) -> Result<Option<Node>, kube::Error> {
-    let nodes: Api<Lenient<Node>> = Api::all(client.clone());
+    let nodes: Api<MaybeParsed<Node>> = Api::all(client.clone());
     // Fetch several, because unparsable nodes are skipped.
-    let some = ListParams::default().limit(10);
-    let labelled = CONTROL_PLANE_ROLE_LABELS.map(|role| some.clone().labels(role));
-    for params in labelled.into_iter().chain([some]) {
+    let limited = ListParams::default().limit(10);
+    let labelled = CONTROL_PLANE_ROLE_LABELS.map(|role| limited.clone().labels(role));
+    for params in labelled.into_iter().chain([limited]) {
         let (found, _) = lenient_decode::list(&nodes, &params).await?;
         if let Some(node) = found.into_iter().next() {
             return Ok(Some(node));
@@ -157,15 +161,15 @@ async fn control_plane_node(client: &Client) -> Result<Option<Node>, kube::Error
 
 /// Reads kubeadm's configuration. Returns the default if access is forbidden, as it is for
 /// installations of earlier versions.
-async fn kubeadm_configuration(client: &Client) -> Result<ClusterConfiguration, kube::Error> {
+async fn kubeadm_configuration(client: &Client) -> Result<KubeadmEtcdSettings, kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), KUBEADM_NAMESPACE);
     let map = none_if_forbidden(maps.get_opt(KUBEADM_CONFIG).await)?.flatten();
     let text = map.and_then(|map| map.data?.remove("ClusterConfiguration"));
-    Ok(ClusterConfiguration::parse(&text.unwrap_or_default()))
+    Ok(KubeadmEtcdSettings::parse(&text.unwrap_or_default()))
 }
 
-/// Waits until the cluster's properties differ from `was`.
-pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
+/// Waits until the cluster's properties differ from `initial`.
+pub async fn wait_for_change(client: &Client, initial: &ClusterInfo) {
     let named = |name: &str| watcher::Config::default().fields(&format!("metadata.name={name}"));
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     // Changes to these CRDs can also change the active group.
@@ -179,7 +183,7 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
         watch(ApiGroup::OpenShift.crd_name::<EtcdBackup>()),
     )
     .boxed();
-    if was.platform == Platform::OpenShift {
+    if initial.platform == Platform::OpenShift {
         let kind = GroupVersionKind::gvk("config.openshift.io", "v1", "FeatureGate");
         let resource = ApiResource::from_gvk(&kind);
         let gates: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
@@ -189,7 +193,11 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
         events = futures::stream::select_all([events, gates.boxed(), own]).boxed();
     }
     while let Some(is_change) = events.next().await {
-        if is_change && read_cluster_info(client).await.is_ok_and(|now| now != *was) {
+        if is_change
+            && read_cluster_info(client)
+                .await
+                .is_ok_and(|current| current != *initial)
+        {
             return;
         }
     }
@@ -198,11 +206,11 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
 /// Returns OpenShift's infrastructure type (`None` on other platforms) and whether the control
 /// plane is a single node.
 pub async fn read_infrastructure(client: &Client) -> Result<(Option<String>, bool), kube::Error> {
-    let found = get_config_object(client, "Infrastructure", "cluster").await?;
-    let Some(found) = found else {
+    let object = get_config_object(client, "Infrastructure", "cluster").await?;
+    let Some(object) = object else {
         return Ok((None, false));
     };
-    let text = |path: &str| found.data.pointer(path).and_then(Value::as_str);
+    let text = |path: &str| object.data.pointer(path).and_then(Value::as_str);
     let kind = text("/status/platformStatus/type").unwrap_or_default();
     let is_single = text("/status/controlPlaneTopology") == Some("SingleReplica");
     Ok((Some(kind.into()), is_single))

@@ -4,7 +4,7 @@
 //! wait as long as their connection exists, and a connection can die silently, for example when a
 //! pod's network is recreated.
 
-use crate::env_settings::{InvalidClientConfig, validate_config};
+use crate::config_validation::{InvalidClientConfig, validate_config};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
@@ -84,26 +84,26 @@ impl Service<Request<Body>> for TimeoutService {
         };
         let query = request.uri().query().unwrap_or_default();
         let is_watch = query.split('&').any(|part| part == "watch=true");
-        let late = format!(
+        let timeout_message = format!(
             "the API server is not responding: {} {} timed out after {}s",
             request.method(),
             request.uri().path(),
             limit.as_secs_f32()
         );
         let client = self.client.clone();
-        let answer = async move {
-            let answer = client.send(request).await?;
+        let response = async move {
+            let response = client.send(request).await?;
             // Watches and exec sessions are long-lived, so only their response headers are timed.
-            if is_watch || answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-                return Ok(answer);
+            if is_watch || response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                return Ok(response);
             }
-            let (head, body) = answer.into_parts();
-            let whole = Body::from(body.collect_bytes().await?);
-            Ok(Response::from_parts(head, whole))
+            let (head, body) = response.into_parts();
+            let buffered = Body::from(body.collect_bytes().await?);
+            Ok(Response::from_parts(head, buffered))
         };
         async move {
-            let answer = tokio::time::timeout(limit, answer).await;
-            answer.unwrap_or_else(|_| Err(Error::Service(late.into())))
+            let response = tokio::time::timeout(limit, response).await;
+            response.unwrap_or_else(|_| Err(Error::Service(timeout_message.into())))
         }
         .boxed()
     }
@@ -119,8 +119,8 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    /// Returns a client for a server that sends `answer` to each request and then stays silent.
-    fn stalling_client(answer: &'static str) -> Client {
+    /// Returns a client for a server that sends `response` to each request and then stays silent.
+    fn stalling_client(response: &'static str) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         std::thread::spawn(move || {
@@ -128,7 +128,7 @@ mod tests {
                 let mut connection = connection.unwrap();
                 std::thread::spawn(move || {
                     while connection.read(&mut [0; 4096]).is_ok_and(|bytes| bytes > 0) {
-                        let _ = connection.write_all(answer.as_bytes());
+                        let _ = connection.write_all(response.as_bytes());
                     }
                 });
             }
@@ -144,8 +144,8 @@ mod tests {
     async fn stalled_request_times_out() {
         const HALF: &str =
             "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 100\r\n\r\n{";
-        for answer in ["", HALF] {
-            let nodes: Api<Node> = Api::all(stalling_client(answer));
+        for response in ["", HALF] {
+            let nodes: Api<Node> = Api::all(stalling_client(response));
             let requests = async {
                 let got = nodes.get("a").await.map(drop);
                 let made = nodes.create(&PostParams::default(), &Node::default()).await;
@@ -164,8 +164,8 @@ mod tests {
     #[tokio::test]
     async fn watch_times_out_only_before_response_headers() {
         const BEGUN: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
-        let watch = async |answer| {
-            let nodes: Api<Node> = Api::all(stalling_client(answer));
+        let watch = async |response| {
+            let nodes: Api<Node> = Api::all(stalling_client(response));
             let params = WatchParams::default();
             let begun = tokio::time::timeout(Duration::from_secs(60), nodes.watch(&params, "0"));
             let events = begun.await.expect("no watch waits for ever")?;

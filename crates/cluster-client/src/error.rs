@@ -43,16 +43,16 @@ pub async fn with_timeout<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
-    let answer = tokio::time::timeout(limit, request).await;
-    answer.unwrap_or_else(|_| {
+    let result = tokio::time::timeout(limit, request).await;
+    result.unwrap_or_else(|_| {
         Err(kube::Error::Service(
             "the API server is not responding".into(),
         ))
     })
 }
 
-pub fn ignore_not_found<T>(written: Result<T, kube::Error>) -> Result<(), kube::Error> {
-    match written {
+pub fn ignore_not_found<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
+    match result {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         other => other.map(|_| ()),
     }
@@ -60,11 +60,11 @@ pub fn ignore_not_found<T>(written: Result<T, kube::Error>) -> Result<(), kube::
 
 /// Maps a 403 response to `None`, so that the caller can continue without that information.
 pub(crate) fn none_if_forbidden<T>(
-    answer: Result<T, kube::Error>,
+    result: Result<T, kube::Error>,
 ) -> Result<Option<T>, kube::Error> {
-    match answer {
+    match result {
         Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
-        answer => answer.map(Some),
+        result => result.map(Some),
     }
 }
 

@@ -13,12 +13,12 @@ const MAX_PARSE_ERROR_CHARS: usize = 200;
 
 /// An API object, or the reason why it cannot be parsed.
 #[derive(Debug, Clone)]
-pub struct Lenient<K> {
+pub struct MaybeParsed<K> {
     meta: ObjectMeta,
     pub object: Result<K, String>,
 }
 
-impl<'de, K: DeserializeOwned + Resource> Deserialize<'de> for Lenient<K> {
+impl<'de, K: DeserializeOwned + Resource> Deserialize<'de> for MaybeParsed<K> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut value = Value::deserialize(deserializer)?;
         let object = K::deserialize(&value).or_else(|_| {
@@ -43,7 +43,7 @@ impl<'de, K: DeserializeOwned + Resource> Deserialize<'de> for Lenient<K> {
                 ..ObjectMeta::default()
             },
         };
-        Ok(Lenient { meta, object })
+        Ok(MaybeParsed { meta, object })
     }
 }
 
@@ -55,24 +55,24 @@ fn drop_invalid_managed_fields(value: &mut Value) {
     }
 }
 
-impl<K: Resource> Resource for Lenient<K> {
+impl<K: Resource> Resource for MaybeParsed<K> {
     type DynamicType = K::DynamicType;
     type Scope = K::Scope;
 
-    fn kind(of: &Self::DynamicType) -> Cow<'_, str> {
-        K::kind(of)
+    fn kind(dynamic_type: &Self::DynamicType) -> Cow<'_, str> {
+        K::kind(dynamic_type)
     }
 
-    fn group(of: &Self::DynamicType) -> Cow<'_, str> {
-        K::group(of)
+    fn group(dynamic_type: &Self::DynamicType) -> Cow<'_, str> {
+        K::group(dynamic_type)
     }
 
-    fn version(of: &Self::DynamicType) -> Cow<'_, str> {
-        K::version(of)
+    fn version(dynamic_type: &Self::DynamicType) -> Cow<'_, str> {
+        K::version(dynamic_type)
     }
 
-    fn plural(of: &Self::DynamicType) -> Cow<'_, str> {
-        K::plural(of)
+    fn plural(dynamic_type: &Self::DynamicType) -> Cow<'_, str> {
+        K::plural(dynamic_type)
     }
 
     fn metadata_api() -> bool {
@@ -94,7 +94,7 @@ impl<K: Resource> Resource for Lenient<K> {
     }
 }
 
-impl<K: Resource<DynamicType: Default>> Lenient<K> {
+impl<K: Resource<DynamicType: Default>> MaybeParsed<K> {
     /// Returns the `Kind/name` and parse error of an unreadable object.
     pub fn problem(&self) -> Option<(String, String)> {
         let problem = self.object.as_ref().err()?;
@@ -106,7 +106,7 @@ impl<K: Resource<DynamicType: Default>> Lenient<K> {
 
 /// Returns the readable objects, and an error message for each of the others.
 pub async fn list<K>(
-    all: &Api<Lenient<K>>,
+    api: &Api<MaybeParsed<K>>,
     params: &ListParams,
 ) -> Result<(Vec<K>, Vec<String>), kube::Error>
 where
@@ -114,7 +114,7 @@ where
 {
     let mut readable = Vec::new();
     let mut problems = Vec::new();
-    for object in all.list(params).await? {
+    for object in api.list(params).await? {
         if let Some((name, problem)) = object.problem() {
             problems.push(format!("cannot read {name}: {problem}"));
         }
@@ -124,11 +124,11 @@ where
 }
 
 /// Reads one object. Returns `None` if it does not exist or cannot be parsed.
-pub async fn get<K>(all: &Api<Lenient<K>>, name: &str) -> Result<Option<K>, kube::Error>
+pub async fn get<K>(api: &Api<MaybeParsed<K>>, name: &str) -> Result<Option<K>, kube::Error>
 where
     K: Resource + DeserializeOwned + Clone + Debug,
 {
-    let found = all.get_opt(name).await?;
+    let found = api.get_opt(name).await?;
     Ok(found.and_then(|found| found.object.ok()))
 }
 
@@ -155,7 +155,7 @@ mod tests {
                 {"metadata": {"name": "c"}},
             ],
         });
-        let list: ObjectList<Lenient<PartialObjectMeta<Node>>> =
+        let list: ObjectList<MaybeParsed<PartialObjectMeta<Node>>> =
             serde_json::from_value(list).unwrap();
         let names: Vec<_> = list.iter().map(ResourceExt::name_any).collect();
         assert_eq!(names, ["a", "b", "c"]);

@@ -17,7 +17,7 @@ pub const METRICS_VERB: &str = "get";
 
 /// The API server's decision about a bearer token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MetricsAccess {
+pub enum MetricsAuthDecision {
     Allowed,
     /// The token is valid, but its user lacks permission.
     Forbidden,
@@ -26,22 +26,25 @@ pub enum MetricsAccess {
 }
 
 /// Asks the API server whether a bearer token may read the metrics.
-pub async fn review_access(client: &Client, token: &str) -> Result<MetricsAccess, kube::Error> {
+pub async fn review_access(
+    client: &Client,
+    token: &str,
+) -> Result<MetricsAuthDecision, kube::Error> {
     let tokens: Api<TokenReview> = Api::all(client.clone());
-    let asked = TokenReview {
+    let review = TokenReview {
         spec: TokenReviewSpec {
             token: Some(token.into()),
             audiences: None,
         },
         ..TokenReview::default()
     };
-    let answer = tokens.create(&PostParams::default(), &asked).await?;
-    let status = answer.status.unwrap_or_default();
+    let response = tokens.create(&PostParams::default(), &review).await?;
+    let status = response.status.unwrap_or_default();
     let Some(user) = status.user.filter(|_| status.authenticated == Some(true)) else {
-        return Ok(MetricsAccess::Unauthorized);
+        return Ok(MetricsAuthDecision::Unauthorized);
     };
-    let rights: Api<SubjectAccessReview> = Api::all(client.clone());
-    let asked = SubjectAccessReview {
+    let access_reviews: Api<SubjectAccessReview> = Api::all(client.clone());
+    let review = SubjectAccessReview {
         spec: SubjectAccessReviewSpec {
             user: user.username,
             groups: user.groups,
@@ -55,9 +58,11 @@ pub async fn review_access(client: &Client, token: &str) -> Result<MetricsAccess
         },
         ..SubjectAccessReview::default()
     };
-    let answer = rights.create(&PostParams::default(), &asked).await?;
-    if answer.status.is_some_and(|status| status.allowed) {
-        return Ok(MetricsAccess::Allowed);
+    let response = access_reviews
+        .create(&PostParams::default(), &review)
+        .await?;
+    if response.status.is_some_and(|status| status.allowed) {
+        return Ok(MetricsAuthDecision::Allowed);
     }
-    Ok(MetricsAccess::Forbidden)
+    Ok(MetricsAuthDecision::Forbidden)
 }

@@ -6,7 +6,9 @@
 //! administrator has granted its operator cluster-wide permissions.
 
 use crate::error::none_if_forbidden;
-use crate::names::{OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE_SUFFIX, default_namespace};
+use crate::object_names::{
+    OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE_SUFFIX, default_namespace,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
@@ -27,27 +29,27 @@ pub(crate) async fn read(
     client: &Client,
     openshift: bool,
 ) -> Result<OperatorNamespaces, kube::Error> {
-    let alone = |namespace| OperatorNamespaces {
+    let only = |namespace| OperatorNamespaces {
         namespace,
         waiting: None,
     };
-    let (own, openshifts) = (default_namespace(false), default_namespace(true));
+    let (own, openshift_etcd) = (default_namespace(false), default_namespace(true));
     if !openshift {
-        return Ok(alone(own));
+        return Ok(only(own));
     }
     let bindings: Api<ClusterRoleBinding> = Api::all(client.clone());
     let name = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE_SUFFIX}");
     let binding = none_if_forbidden(bindings.get_metadata_opt(&name).await)?;
     if binding.flatten().is_none() {
-        return Ok(alone(openshifts));
+        return Ok(only(openshift_etcd));
     }
     let installed = async |namespace| {
-        let all: Api<Deployment> = Api::namespaced(client.clone(), namespace);
-        let found = none_if_forbidden(all.get_metadata_opt(OPERATOR_APP).await)?;
+        let api: Api<Deployment> = Api::namespaced(client.clone(), namespace);
+        let found = none_if_forbidden(api.get_metadata_opt(OPERATOR_APP).await)?;
         Ok::<_, kube::Error>(found.flatten().and_then(installed_at))
     };
     Ok(choose_active(
-        installed(openshifts).await?,
+        installed(openshift_etcd).await?,
         installed(own).await?,
     ))
 }
@@ -57,20 +59,20 @@ fn installed_at(deployment: PartialObjectMeta<Deployment>) -> Option<Timestamp> 
 }
 
 fn choose_active(
-    in_openshifts: Option<Timestamp>,
+    in_openshift_etcd: Option<Timestamp>,
     in_own: Option<Timestamp>,
 ) -> OperatorNamespaces {
-    let (own, openshifts) = (default_namespace(false), default_namespace(true));
-    let is_earlier = match (in_openshifts, in_own) {
-        (Some(one), Some(other)) => one <= other,
-        (one, _) => one.is_some(),
+    let (own, openshift_etcd) = (default_namespace(false), default_namespace(true));
+    let is_earlier = match (in_openshift_etcd, in_own) {
+        (Some(first), Some(other)) => first <= other,
+        (first, _) => first.is_some(),
     };
     let (namespace, other) = if is_earlier {
-        (openshifts, own)
+        (openshift_etcd, own)
     } else {
-        (own, openshifts)
+        (own, openshift_etcd)
     };
-    let both = in_openshifts.is_some() && in_own.is_some();
+    let both = in_openshift_etcd.is_some() && in_own.is_some();
     OperatorNamespaces {
         namespace,
         waiting: both.then_some(other),
@@ -79,15 +81,15 @@ fn choose_active(
 
 /// Returns whether the operator in namespace `own` must stand by. One that runs outside a pod has
 /// no namespace and never does.
-pub fn must_wait(own: &str, working: &str) -> bool {
-    own != working && [default_namespace(false), default_namespace(true)].contains(&own)
+pub fn must_wait(own: &str, active: &str) -> bool {
+    own != active && [default_namespace(false), default_namespace(true)].contains(&own)
 }
 
 /// Returns the message for two installations, which the standby operator logs and `status` prints.
-pub fn second_operator_message(working: &str, waiting: &str) -> String {
+pub fn second_operator_message(active: &str, waiting: &str) -> String {
     format!(
-        "the operator is installed in two namespaces, {working} and {waiting}. The instance in \
-         {waiting} will remain on standby until the active instance in {working} is uninstalled"
+        "the operator is installed in two namespaces, {active} and {waiting}. The instance in \
+         {waiting} will remain on standby until the active instance in {active} is uninstalled"
     )
 }
 
@@ -98,7 +100,7 @@ mod tests {
     #[test]
     fn older_installation_is_active() {
         let at = |second| Timestamp::from_second(second).ok();
-        for (in_openshifts, in_own, namespace, waiting) in [
+        for (in_openshift_etcd, in_own, namespace, waiting) in [
             (at(1), at(2), "openshift-etcd", Some("etcd-lifeboat")),
             (at(2), at(1), "etcd-lifeboat", Some("openshift-etcd")),
             (at(1), at(1), "openshift-etcd", Some("etcd-lifeboat")),
@@ -107,7 +109,7 @@ mod tests {
             (None, None, "etcd-lifeboat", None),
         ] {
             let home = OperatorNamespaces { namespace, waiting };
-            assert_eq!(choose_active(in_openshifts, in_own), home);
+            assert_eq!(choose_active(in_openshift_etcd, in_own), home);
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::api_group::read_group;
 use crate::error::{api_error_message, with_timeout};
-use crate::names::{
+use crate::host_mounts;
+use crate::object_names::{
     CRON_APP, ETCD_POD_LABELS, ETCD_POD_NAMESPACE, JOB_APP, OPERATOR_APP, SERVER_APP,
     SERVER_CONTAINER, VOLUME_APP, default_namespace,
 };
-use crate::node_layout;
 use crate::status::overview;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources;
@@ -89,7 +89,7 @@ const RESOURCE_TYPES: [ResourceType; 15] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-pub enum BundleError {
+pub enum SupportBundleError {
     #[error("cannot create directory {path}")]
     CreateDir { path: PathBuf, source: io::Error },
     #[error("cannot write {path}")]
@@ -103,28 +103,28 @@ pub enum BundleError {
 /// An item that could not be collected.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action}: {cause}")]
-pub struct CollectionError {
+pub struct BundleItemError {
     action: String,
-    cause: CollectionErrorCause,
+    cause: BundleItemErrorCause,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum CollectionErrorCause {
+enum BundleItemErrorCause {
     #[error("{}", api_error_message(.0))]
     Api(Box<kube::Error>),
     #[error("the request timed out; the node may be down")]
     NodeTimeout,
 }
 
-impl From<kube::Error> for CollectionErrorCause {
+impl From<kube::Error> for BundleItemErrorCause {
     fn from(error: kube::Error) -> Self {
-        CollectionErrorCause::Api(Box::new(error))
+        BundleItemErrorCause::Api(Box::new(error))
     }
 }
 
 pub struct SupportBundle {
     pub path: PathBuf,
-    pub problems: Vec<CollectionError>,
+    pub problems: Vec<BundleItemError>,
     /// The number of files collected.
     pub files: usize,
 }
@@ -135,10 +135,10 @@ impl SupportBundle {
         client: &Client,
         parent: &Path,
         now: Timestamp,
-    ) -> Result<Self, BundleError> {
+    ) -> Result<Self, SupportBundleError> {
         let path = parent.join(format!("etcd-lifeboat-{}", now.strftime("%Y-%m-%d_%H%M%S")));
         if let Err(source) = durable_file::create_dir(&path) {
-            return Err(BundleError::CreateDir { path, source });
+            return Err(SupportBundleError::CreateDir { path, source });
         }
         let mut bundle = SupportBundle {
             path,
@@ -150,12 +150,12 @@ impl SupportBundle {
     }
 
     /// Lists the problems in the bundle's `problems.txt`.
-    pub fn write_problems(&self) -> Result<(), BundleError> {
+    pub fn write_problems(&self) -> Result<(), SupportBundleError> {
         let lines = self.problems.iter().map(|line| format!("{line}\n"));
         write(self.path.join("problems.txt"), &lines.collect::<String>())
     }
 
-    fn write(&mut self, name: &str, text: &str) -> Result<(), BundleError> {
+    fn write(&mut self, name: &str, text: &str) -> Result<(), SupportBundleError> {
         write(self.path.join(name), text)?;
         self.files += 1;
         Ok(())
@@ -164,32 +164,33 @@ impl SupportBundle {
     fn record_problem(
         &mut self,
         action: impl Into<String>,
-        cause: impl Into<CollectionErrorCause>,
+        cause: impl Into<BundleItemErrorCause>,
     ) {
         let (action, cause) = (action.into(), cause.into());
-        self.problems.push(CollectionError { action, cause });
+        self.problems.push(BundleItemError { action, cause });
     }
 }
 
-fn write(path: PathBuf, text: &str) -> Result<(), BundleError> {
+fn write(path: PathBuf, text: &str) -> Result<(), SupportBundleError> {
     durable_file::write(&path, text.as_bytes())
-        .map_err(|source| BundleError::Write { path, source })
+        .map_err(|source| SupportBundleError::Write { path, source })
 }
 
 async fn collect(
     client: &Client,
     bundle: &mut SupportBundle,
     now: Timestamp,
-) -> Result<(), BundleError> {
-    let mut about = format!("etcd-lifeboat {}, {now:.0}\n", env!("CARGO_PKG_VERSION"));
+) -> Result<(), SupportBundleError> {
+    let mut versions = format!("etcd-lifeboat {}, {now:.0}\n", env!("CARGO_PKG_VERSION"));
     match client.apiserver_version().await {
-        Ok(version) => about += &format!("Kubernetes {}\n", version.git_version),
+        Ok(version) => versions += &format!("Kubernetes {}\n", version.git_version),
         Err(error) => bundle.record_problem("read the Kubernetes version", error),
     }
-    bundle.write("version.txt", &about)?;
+    bundle.write("version.txt", &versions)?;
     match with_timeout(REQUEST_TIMEOUT, overview::read_overview(client, now)).await {
         Ok(overview) => {
-            let overview = overview.with_writes(crate::status::write_check::observe(client).await);
+            let overview =
+                overview.with_writes(crate::status::etcd_write_check::observe(client).await);
             bundle.write("status.json", &text::escape::json(&overview)?)?;
         }
         Err(error) => bundle.record_problem("read the backup status", error),
@@ -197,9 +198,9 @@ async fn collect(
     // If the API group cannot be read, the objects cannot be listed either.
     let group = with_timeout(REQUEST_TIMEOUT, read_group(client)).await;
     let group = group.unwrap_or_default();
-    for objects in backup_resource_types(group).iter().chain(&RESOURCE_TYPES) {
-        for namespace in namespaces(objects) {
-            let (name, listed) = list(client, objects, namespace).await;
+    for resource_type in backup_resource_types(group).iter().chain(&RESOURCE_TYPES) {
+        for namespace in namespaces(resource_type) {
+            let (name, listed) = list(client, resource_type, namespace).await;
             match listed {
                 Ok(list) if list.is_empty() => {}
                 Ok(list) => bundle.write(&format!("{name}.yaml"), &yaml(&list)?)?,
@@ -208,45 +209,49 @@ async fn collect(
         }
     }
     collect_crds(client, group, bundle).await?;
-    let own = format!("app in ({})", APP_LABELS.join(","));
+    let selector = format!("app in ({})", APP_LABELS.join(","));
     for openshift in [false, true] {
-        collect_logs(client, default_namespace(openshift), &own, None, bundle).await?;
+        collect_logs(
+            client,
+            default_namespace(openshift),
+            &selector,
+            None,
+            bundle,
+        )
+        .await?;
     }
-    let beside_etcd = Some(SERVER_CONTAINER);
-    collect_logs(
-        client,
-        ETCD_POD_NAMESPACE,
-        ETCD_POD_LABELS,
-        beside_etcd,
-        bundle,
-    )
-    .await
+    let sidecar = Some(SERVER_CONTAINER);
+    collect_logs(client, ETCD_POD_NAMESPACE, ETCD_POD_LABELS, sidecar, bundle).await
 }
 
 /// Returns the namespaces to search, or a single `None` for a cluster-scoped resource.
-fn namespaces(objects: &ResourceType) -> Vec<Option<&'static str>> {
-    if !objects.in_namespace {
+fn namespaces(resource_type: &ResourceType) -> Vec<Option<&'static str>> {
+    if !resource_type.in_namespace {
         return vec![None];
     }
-    let mut all = vec![
+    let mut namespaces = vec![
         Some(default_namespace(false)),
         Some(default_namespace(true)),
     ];
-    if objects.kind == "Event" {
+    if resource_type.kind == "Event" {
         // Events about cluster-scoped objects are recorded here.
-        all.push(Some("default"));
+        namespaces.push(Some("default"));
     }
-    all
+    namespaces
 }
 
 async fn list(
     client: &Client,
-    objects: &ResourceType,
+    resource_type: &ResourceType,
     namespace: Option<&str>,
-) -> (String, Result<Vec<Value>, CollectionErrorCause>) {
-    let kind = GroupVersionKind::gvk(objects.group, objects.version, objects.kind);
+) -> (String, Result<Vec<Value>, BundleItemErrorCause>) {
+    let kind = GroupVersionKind::gvk(
+        resource_type.group,
+        resource_type.version,
+        resource_type.kind,
+    );
     let resource = ApiResource::from_gvk(&kind);
-    let all: Api<DynamicObject> = match namespace {
+    let api: Api<DynamicObject> = match namespace {
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
         None => Api::all_with(client.clone(), &resource),
     };
@@ -254,15 +259,15 @@ async fn list(
         Some(namespace) => format!("{}-{namespace}", resource.plural),
         None => resource.plural.clone(),
     };
-    let listed = match with_timeout(REQUEST_TIMEOUT, all.list(&ListParams::default())).await {
+    let listed = match with_timeout(REQUEST_TIMEOUT, api.list(&ListParams::default())).await {
         // The CRD is not installed.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         Err(error) => Err(error.into()),
         Ok(list) => Ok(list
             .items
             .into_iter()
-            .filter(|object| is_ours(objects.kind, object))
-            .map(|object| redacted(&resource, objects.kind, object))
+            .filter(|object| is_ours(resource_type.kind, object))
+            .map(|object| redacted(&resource, resource_type.kind, object))
             .collect()),
     };
     (name, listed)
@@ -273,7 +278,7 @@ fn is_ours(kind: &str, object: &DynamicObject) -> bool {
     let text = |path: &str| object.data.pointer(path).and_then(Value::as_str);
     match kind {
         "Event" => {
-            let about = text("/regarding/name").unwrap_or_default();
+            let subject = text("/regarding/name").unwrap_or_default();
             let kind = text("/regarding/kind").unwrap_or_default();
             let own = [
                 "Backup",
@@ -281,7 +286,7 @@ fn is_ours(kind: &str, object: &DynamicObject) -> bool {
                 "NodeBackup",
                 "CustomResourceDefinition",
             ];
-            own.contains(&kind) || NAME_SUBSTRINGS.iter().any(|name| about.contains(name))
+            own.contains(&kind) || NAME_SUBSTRINGS.iter().any(|name| subject.contains(name))
         }
         "Backup" | "EtcdBackup" | "NodeBackup" | "StorageClass" | "Node" => true,
         _ => {
@@ -314,7 +319,7 @@ fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Va
         let kept = [
             "node-role.kubernetes.io/",
             "kubernetes.io/hostname",
-            node_layout::NODE_LAYOUT_LABEL,
+            host_mounts::NODE_LAYOUT_LABEL,
         ];
         annotations.clear();
         object
@@ -377,7 +382,7 @@ fn redact_env_values(value: &mut Value) {
     }
 }
 
-fn yaml(objects: &[Value]) -> Result<String, BundleError> {
+fn yaml(objects: &[Value]) -> Result<String, SupportBundleError> {
     let mut text = String::new();
     for object in objects {
         text.push_str("---\n");
@@ -390,22 +395,22 @@ async fn collect_crds(
     client: &Client,
     group: ApiGroup,
     bundle: &mut SupportBundle,
-) -> Result<(), BundleError> {
+) -> Result<(), SupportBundleError> {
     let kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     let resource = ApiResource::from_gvk(&kind);
-    let all: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
-    let mut found = Vec::new();
+    let api: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
+    let mut crds = Vec::new();
     for name in resources::crds(group).map(|own| own.name_any()) {
-        match all.get_opt(&name).await {
+        match api.get_opt(&name).await {
             Ok(None) => {}
-            Ok(Some(object)) => found.push(redacted(&resource, "CustomResourceDefinition", object)),
+            Ok(Some(object)) => crds.push(redacted(&resource, "CustomResourceDefinition", object)),
             Err(error) => bundle.record_problem(format!("read CRD {name}"), error),
         }
     }
-    if found.is_empty() {
+    if crds.is_empty() {
         return Ok(());
     }
-    bundle.write("customresourcedefinitions.yaml", &yaml(&found)?)
+    bundle.write("customresourcedefinitions.yaml", &yaml(&crds)?)
 }
 
 /// Collects the current and previous logs of the pods that match `labels`. `container` may be
@@ -416,7 +421,7 @@ async fn collect_logs(
     labels: &str,
     container: Option<&str>,
     bundle: &mut SupportBundle,
-) -> Result<(), BundleError> {
+) -> Result<(), SupportBundleError> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let params = ListParams::default().labels(labels);
     let listed = match with_timeout(REQUEST_TIMEOUT, pods.list(&params)).await {
@@ -456,7 +461,7 @@ async fn collect_logs(
             match tokio::time::timeout(REQUEST_TIMEOUT, pods.logs(&name, &params)).await {
                 Ok(Ok(log)) => bundle.write(&format!("log-{name}{suffix}.txt"), &log)?,
                 Ok(Err(error)) => bundle.record_problem(action, error),
-                Err(_) => bundle.record_problem(action, CollectionErrorCause::NodeTimeout),
+                Err(_) => bundle.record_problem(action, BundleItemErrorCause::NodeTimeout),
             }
         }
     }

@@ -26,7 +26,7 @@ pub const BTRFS_SUPER_MAGIC: i64 = 0x9123_683e;
 pub struct UncachedFile {
     file: File,
     pub size_bytes: u64,
-    pub how: ReadBack,
+    pub mode: ReadBack,
     buffer: RefCell<Vec<u8>>,
 }
 
@@ -42,20 +42,20 @@ impl UncachedFile {
         let mut opened = UncachedFile {
             file: cached.into_file(),
             size_bytes,
-            how: ReadBack::Uncached,
+            mode: ReadBack::Uncached,
             // Leave room to align the buffer and both ends of a chunk.
             buffer: RefCell::new(vec![0; BUFFER_BYTES + 3 * ALIGNMENT]),
         };
         if let Ok(direct) = direct {
             let buffered = std::mem::replace(&mut opened.file, direct);
-            opened.how = ReadBack::Direct;
+            opened.mode = ReadBack::Direct;
             // Some filesystems accept O_DIRECT on open but fail on read.
             if opened.read_exact_at(&mut [0], 0).is_err() && size_bytes > 0 {
                 opened.file = buffered;
-                opened.how = ReadBack::Uncached;
+                opened.mode = ReadBack::Uncached;
             }
         }
-        if opened.how == ReadBack::Uncached || !is_always_direct(&opened.file) {
+        if opened.mode == ReadBack::Uncached || !is_always_direct(&opened.file) {
             // The file was synced, so no data is lost.
             let _ = rustix::fs::fadvise(&opened.file, 0, None, Advice::DontNeed);
         }
@@ -68,25 +68,25 @@ impl UncachedFile {
         BufReader::with_capacity(BUFFER_BYTES, SequentialReader { file: self, at: 0 })
     }
 
-    /// Reads up to `BUFFER_BYTES` and passes the bytes to `show` without copying.
+    /// Reads up to `BUFFER_BYTES` and passes the bytes to `visit` without copying.
     pub(crate) fn with_chunk<T>(
         &self,
         bytes: usize,
         offset: u64,
-        show: impl FnOnce(&mut [u8]) -> T,
+        visit: impl FnOnce(&mut [u8]) -> T,
     ) -> io::Result<T> {
         let too_short = || io::Error::from(io::ErrorKind::UnexpectedEof);
         let skipped = (offset % ALIGNMENT as u64) as usize;
-        let wanted = skipped + bytes;
+        let needed = skipped + bytes;
         let mut buffer = self.buffer.borrow_mut();
         let start = buffer.as_ptr().align_offset(ALIGNMENT);
         let aligned = buffer
-            .get_mut(start..start + wanted.next_multiple_of(ALIGNMENT))
+            .get_mut(start..start + needed.next_multiple_of(ALIGNMENT))
             .ok_or_else(too_short)?;
         let mut read = 0;
         // A short direct read stops at EOF or at a multiple of ALIGNMENT, so the next read is
         // aligned.
-        while read < wanted {
+        while read < needed {
             let at = offset - skipped as u64 + read as u64;
             let rest = aligned.get_mut(read..).unwrap_or_default();
             match self.file.read_at(rest, at) {
@@ -96,7 +96,7 @@ impl UncachedFile {
                 Err(error) => return Err(error),
             }
         }
-        Ok(show(aligned.get_mut(skipped..wanted).unwrap_or_default()))
+        Ok(visit(aligned.get_mut(skipped..needed).unwrap_or_default()))
     }
 }
 
@@ -121,7 +121,7 @@ impl io::Read for SequentialReader {
             .min(BUFFER_BYTES);
         let (buf, at) = (buf.get_mut(..bytes).unwrap_or_default(), self.at);
         self.file
-            .with_chunk(bytes, at, |piece| buf.copy_from_slice(piece))?;
+            .with_chunk(bytes, at, |chunk| buf.copy_from_slice(chunk))?;
         self.at += bytes as u64;
         Ok(bytes)
     }
@@ -131,20 +131,20 @@ impl io::Read for SequentialReader {
 /// compressed files, and ext4 for journaled data. Returns false before Linux 6.1, which cannot
 /// tell.
 fn is_always_direct(file: &File) -> bool {
-    let wanted = StatxFlags::DIOALIGN;
-    let is_btrfs = rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == BTRFS_SUPER_MAGIC);
-    let found = rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, wanted);
-    let says_so =
-        found.is_ok_and(|found| found.stx_mask & wanted.bits() != 0 && found.stx_dio_mem_align > 0);
-    says_so && !is_btrfs
+    let mask = StatxFlags::DIOALIGN;
+    let is_btrfs = rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == BTRFS_SUPER_MAGIC);
+    let stat = rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, mask);
+    let has_direct_io =
+        stat.is_ok_and(|stat| stat.stx_mask & mask.bits() != 0 && stat.stx_dio_mem_align > 0);
+    has_direct_io && !is_btrfs
 }
 
 impl ReadAt for UncachedFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         let mut at = offset;
-        for piece in buf.chunks_mut(BUFFER_BYTES) {
-            self.with_chunk(piece.len(), at, |read| piece.copy_from_slice(read))?;
-            at += piece.len() as u64;
+        for chunk in buf.chunks_mut(BUFFER_BYTES) {
+            self.with_chunk(chunk.len(), at, |read| chunk.copy_from_slice(read))?;
+            at += chunk.len() as u64;
         }
         Ok(())
     }

@@ -72,8 +72,8 @@ pub fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Copies an executable atomically.
-pub fn copy_executable(source: &RegularFile, place: &Path) -> io::Result<()> {
-    let mut partial = place.as_os_str().to_owned();
+pub fn copy_executable(source: &RegularFile, destination: &Path) -> io::Result<()> {
+    let mut partial = destination.as_os_str().to_owned();
     partial.push(".partial");
     let partial = Path::new(&partial);
     if partial.symlink_metadata().is_ok() {
@@ -84,8 +84,8 @@ pub fn copy_executable(source: &RegularFile, place: &Path) -> io::Result<()> {
     fault_point()?;
     file.set_permissions(Permissions::from_mode(DIR_MODE))?;
     sync(&file)?;
-    rename(partial, place)?;
-    place.parent().map_or(Ok(()), sync_dir)
+    rename(partial, destination)?;
+    destination.parent().map_or(Ok(()), sync_dir)
 }
 
 /// Creates a new directory that only its owner can access.
@@ -195,14 +195,14 @@ pub fn copy_range(file: &File, source: &RegularFile, start: u64, end: u64) -> io
 }
 
 fn copy_in_memory(file: &File, source: &RegularFile, start: u64, end: u64) -> io::Result<()> {
-    const PIECE_BYTES: u64 = 1 << 20;
-    let mut buf = vec![0; PIECE_BYTES as usize];
+    const CHUNK_BYTES: u64 = 1 << 20;
+    let mut buf = vec![0; CHUNK_BYTES as usize];
     let mut at = start;
     while at < end {
-        let len = PIECE_BYTES.min(end - at);
-        let piece = buf.get_mut(..len as usize).unwrap_or_default();
-        source.read_exact_at(piece, at)?;
-        file.write_all_at(piece, at)?;
+        let len = CHUNK_BYTES.min(end - at);
+        let chunk = buf.get_mut(..len as usize).unwrap_or_default();
+        source.read_exact_at(chunk, at)?;
+        file.write_all_at(chunk, at)?;
         at += len;
     }
     Ok(())
@@ -252,12 +252,12 @@ pub fn set_owner_recursive(path: &Path, user: u32, group: u32) -> io::Result<()>
     set_owner(path, user, group)
 }
 
-/// Applies the SELinux label of `like`, if it has one, to `path` recursively.
-pub fn copy_selinux_label(like: &Path, path: &Path) -> io::Result<()> {
+/// Applies the SELinux label of `reference`, if it has one, to `path` recursively.
+pub fn copy_selinux_label(reference: &Path, path: &Path) -> io::Result<()> {
     const NAME: &str = "security.selinux";
     // A label is typically about 50 bytes.
     let mut label = [0; 4096];
-    let length = match rustix::fs::lgetxattr(like, NAME, &mut label) {
+    let length = match rustix::fs::lgetxattr(reference, NAME, &mut label) {
         Ok(length) => length,
         Err(Errno::NODATA | Errno::OPNOTSUPP) => return Ok(()),
         Err(error) => return Err(error.into()),
@@ -377,27 +377,27 @@ pub fn remove_recursive(path: &Path) -> io::Result<()> {
 
 /// Returns true if `path` is a mount point, including a bind mount.
 fn is_mount(path: &Path) -> io::Result<bool> {
-    let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())?;
-    Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    let stat = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())?;
+    Ok(stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 /// Renames a directory of synced files to its final name, which must not exist. If only the final
 /// sync fails, the rename has still happened.
-pub fn publish(partial: &Path, place: &Path) -> io::Result<()> {
+pub fn publish(partial: &Path, destination: &Path) -> io::Result<()> {
     sync_dir(partial)?;
     fault_point()?;
-    match rustix::fs::renameat_with(CWD, partial, CWD, place, RenameFlags::NOREPLACE) {
+    match rustix::fs::renameat_with(CWD, partial, CWD, destination, RenameFlags::NOREPLACE) {
         // Some filesystems, such as NFS, lack `NOREPLACE`. In a repository, the caller's lock
         // prevents a race.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
-            if place.symlink_metadata().is_ok() {
+            if destination.symlink_metadata().is_ok() {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
-            std::fs::rename(partial, place)?;
+            std::fs::rename(partial, destination)?;
         }
         renamed => renamed?,
     }
-    place.parent().map_or(Ok(()), sync_dir)
+    destination.parent().map_or(Ok(()), sync_dir)
 }
 
 #[cfg(test)]

@@ -31,17 +31,17 @@ impl ProgressMonitor for NoopMonitor {
 
 /// A monitor that throttles an operation by blocking in `advance`. Slow periods earn no credit for
 /// later bursts.
-pub struct ThrottledMonitor {
+pub struct RateLimitingMonitor {
     monitor: SharedMonitor,
     max_bytes_per_s: Option<u64>,
     /// The earliest time at which the bytes reported so far may be complete.
     due: Mutex<Instant>,
 }
 
-impl ThrottledMonitor {
+impl RateLimitingMonitor {
     #[must_use]
     pub fn new(monitor: SharedMonitor, max_bytes_per_s: Option<u64>) -> Self {
-        ThrottledMonitor {
+        RateLimitingMonitor {
             monitor,
             max_bytes_per_s,
             due: Mutex::new(Instant::now()),
@@ -49,17 +49,17 @@ impl ThrottledMonitor {
     }
 }
 
-impl ProgressMonitor for ThrottledMonitor {
+impl ProgressMonitor for RateLimitingMonitor {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.monitor.step(name, total_bytes);
     }
 
     fn advance(&self, bytes: u64) -> ControlFlow<()> {
         if let Some(limit) = self.max_bytes_per_s {
-            let takes = Duration::from_secs_f64(bytes as f64 / limit.max(1) as f64);
+            let duration = Duration::from_secs_f64(bytes as f64 / limit.max(1) as f64);
             let due = {
                 let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
-                *due = (*due).max(Instant::now()) + takes;
+                *due = (*due).max(Instant::now()) + duration;
                 *due
             };
             // Sleep in short intervals to notice cancellation.
@@ -84,7 +84,7 @@ pub fn run_concurrently<O: Send, W>(
     const POLL_INTERVAL: Duration = Duration::from_millis(10);
     let is_stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let beside = scope.spawn(|| {
+        let thread = scope.spawn(|| {
             other(&mut |_| {
                 if is_stopped.load(Ordering::Relaxed) {
                     ControlFlow::Break(())
@@ -93,15 +93,15 @@ pub fn run_concurrently<O: Send, W>(
                 }
             })
         });
-        let done = work(&CancelForwarder(monitor, &is_stopped));
-        while !beside.is_finished() {
+        let result = work(&CancelForwarder(monitor, &is_stopped));
+        while !thread.is_finished() {
             if monitor.advance(0).is_break() {
                 is_stopped.store(true, Ordering::Relaxed);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        match beside.join() {
-            Ok(other) => (other, done),
+        match thread.join() {
+            Ok(other) => (other, result),
             Err(panic) => std::panic::resume_unwind(panic),
         }
     })
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn throttle_allows_no_burst_after_pause() {
         const MIB: u64 = 1 << 20;
-        let limited = ThrottledMonitor::new(Arc::new(NoopMonitor), Some(100 * MIB));
+        let limited = RateLimitingMonitor::new(Arc::new(NoopMonitor), Some(100 * MIB));
         for _ in 0..2 {
             let start = Instant::now();
             for _ in 0..10 {

@@ -22,7 +22,7 @@ pub enum FileOpenError {
 /// A regular file, open for reading.
 pub struct RegularFile {
     file: File,
-    before: FileStamp,
+    stamp: FileStamp,
 }
 
 /// Reads a whole file. Fails if it is larger than `max_bytes`.
@@ -127,14 +127,14 @@ impl RegularFile {
             });
         }
         Ok(RegularFile {
-            before: FileStamp::from_metadata(&metadata),
+            stamp: FileStamp::from_metadata(&metadata),
             file,
         })
     }
 
     pub fn from_file(file: File) -> io::Result<Self> {
         Ok(RegularFile {
-            before: FileStamp::from_metadata(&file.metadata()?),
+            stamp: FileStamp::from_metadata(&file.metadata()?),
             file,
         })
     }
@@ -146,7 +146,7 @@ impl RegularFile {
     /// Returns the size that the file had when it was opened.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.before.size_bytes
+        self.stamp.size_bytes
     }
 
     /// Returns true if the file was modified since it was opened.
@@ -154,7 +154,7 @@ impl RegularFile {
     pub fn was_modified(&self) -> bool {
         self.file
             .metadata()
-            .map_or(true, |now| FileStamp::from_metadata(&now) != self.before)
+            .map_or(true, |now| FileStamp::from_metadata(&now) != self.stamp)
     }
 }
 
@@ -164,7 +164,7 @@ impl ReadAt for RegularFile {
     }
 
     fn size_bytes(&self) -> io::Result<u64> {
-        Ok(self.before.size_bytes)
+        Ok(self.stamp.size_bytes)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Creates unnamed temporary files, which disappear when closed, even after a crash.
 
-use etcd_file::{ReadAt, Scratch, ScratchSource};
+use etcd_file::{ReadAt, ScratchFileFactory, ScratchStorage};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -21,19 +21,19 @@ impl ScratchDir {
     }
 }
 
-impl ScratchSource for ScratchDir {
-    fn create(&self) -> io::Result<Box<dyn Scratch>> {
+impl ScratchFileFactory for ScratchDir {
+    fn create(&self) -> io::Result<Box<dyn ScratchStorage>> {
         create_with_fallback_dir(&self.0)
     }
 }
 
 /// Creates a temporary file in `$TMPDIR`, or else in `/var/tmp`.
-pub fn create() -> io::Result<Box<dyn Scratch>> {
+pub fn create() -> io::Result<Box<dyn ScratchStorage>> {
     create_with_fallback_dir(Path::new(DEFAULT_DIR))
 }
 
 /// Creates a temporary file in `$TMPDIR`, or else in `dir`.
-pub fn create_with_fallback_dir(dir: &Path) -> io::Result<Box<dyn Scratch>> {
+pub fn create_with_fallback_dir(dir: &Path) -> io::Result<Box<dyn ScratchStorage>> {
     let dir = std::env::var_os("TMPDIR").unwrap_or_else(|| dir.into());
     Ok(Box::new(ScratchFile(create_in_temp_dir(Path::new(&dir))?)))
 }
@@ -67,7 +67,7 @@ impl ReadAt for ScratchFile {
     }
 }
 
-impl Scratch for ScratchFile {
+impl ScratchStorage for ScratchFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all(bytes)
     }

@@ -17,14 +17,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
-    "the backup disk is not responding: no progress for {}s while {what}; check the disk \
-     and the kernel log (dmesg)", .for_at_least.as_secs()
+    "the backup disk is not responding: no progress for {}s while {operation}; check the disk \
+     and the kernel log (dmesg)", .stalled_for.as_secs()
 )]
 pub struct DiskHangError {
     /// A description of the blocked operation.
-    pub what: &'static str,
+    pub operation: &'static str,
     /// Time without progress.
-    pub for_at_least: Duration,
+    pub stalled_for: Duration,
 }
 
 impl DiskHangError {
@@ -32,8 +32,8 @@ impl DiskHangError {
     #[must_use]
     pub fn as_first_reported(&self) -> Self {
         DiskHangError {
-            what: self.what,
-            for_at_least: HANG_TIMEOUT,
+            operation: self.operation,
+            stalled_for: HANG_TIMEOUT,
         }
     }
 }
@@ -46,16 +46,16 @@ pub struct DiskWatchdog {
 
 #[derive(Debug)]
 struct HungOperation {
-    what: &'static str,
+    operation: &'static str,
     since: Instant,
-    over: Arc<AtomicBool>,
+    finished: Arc<AtomicBool>,
 }
 
 /// A handle to a running disk operation.
-pub struct DiskTask<T> {
+pub struct WatchedDiskTask<T> {
     task: tokio::task::JoinHandle<T>,
-    what: &'static str,
-    over: Arc<AtomicBool>,
+    operation: &'static str,
+    finished: Arc<AtomicBool>,
 }
 
 /// Marks an operation as finished on drop, even after a panic.
@@ -71,7 +71,7 @@ impl Drop for FinishGuard {
 struct HeartbeatMonitor {
     monitor: SharedMonitor,
     beats: AtomicU64,
-    given_up: AtomicBool,
+    abandoned: AtomicBool,
 }
 
 /// Cancels the operation on drop.
@@ -79,7 +79,7 @@ struct AbandonGuard(Arc<HeartbeatMonitor>);
 
 impl Drop for AbandonGuard {
     fn drop(&mut self) {
-        self.0.given_up.store(true, Ordering::Relaxed);
+        self.0.abandoned.store(true, Ordering::Relaxed);
     }
 }
 
@@ -91,7 +91,7 @@ impl ProgressMonitor for HeartbeatMonitor {
 
     fn advance(&self, bytes: u64) -> ControlFlow<()> {
         self.beats.fetch_add(1, Ordering::Relaxed);
-        if self.given_up.load(Ordering::Relaxed) {
+        if self.abandoned.load(Ordering::Relaxed) {
             return ControlFlow::Break(());
         }
         self.monitor.advance(bytes)
@@ -103,39 +103,39 @@ impl DiskWatchdog {
     /// hung.
     pub async fn run<T: Send + 'static>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, DiskHangError> {
-        self.join(self.start(what, work)?).await
+        self.join(self.start(operation, work)?).await
     }
 
     /// Runs a long operation. Fails after [`HANG_TIMEOUT`] without progress.
     pub async fn run_with_progress<T: Send + 'static>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         monitor: &SharedMonitor,
         work: impl FnOnce(&SharedMonitor) -> T + Send + 'static,
     ) -> Result<T, DiskHangError> {
-        let pulse = Arc::new(HeartbeatMonitor {
+        let heartbeat = Arc::new(HeartbeatMonitor {
             monitor: monitor.clone(),
             beats: AtomicU64::new(0),
-            given_up: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
         });
-        let shared: SharedMonitor = pulse.clone();
+        let shared: SharedMonitor = heartbeat.clone();
         // This also cancels the operation if the future is dropped.
-        let _given_up = AbandonGuard(pulse.clone());
-        let mut working = self.start(what, move || work(&shared))?;
+        let _guard = AbandonGuard(heartbeat.clone());
+        let mut running = self.start(operation, move || work(&shared))?;
         let mut last = (0, Instant::now());
         loop {
-            if let Ok(ended) = tokio::time::timeout(POLL_INTERVAL, &mut working.task).await {
-                return Ok(unwrap_or_resume_panic(ended));
+            if let Ok(joined) = tokio::time::timeout(POLL_INTERVAL, &mut running.task).await {
+                return Ok(unwrap_or_resume_panic(joined));
             }
-            let beats = pulse.beats.load(Ordering::Relaxed);
+            let beats = heartbeat.beats.load(Ordering::Relaxed);
             if beats != last.0 {
                 last = (beats, Instant::now());
             }
             if last.1.elapsed() >= HANG_TIMEOUT {
-                return Err(self.mark_hung(&working, HANG_TIMEOUT));
+                return Err(self.mark_hung(&running, HANG_TIMEOUT));
             }
         }
     }
@@ -143,69 +143,77 @@ impl DiskWatchdog {
     /// Starts an operation on a blocking thread, unless an earlier one is still hung.
     pub fn start<T: Send + 'static>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<DiskTask<T>, DiskHangError> {
+    ) -> Result<WatchedDiskTask<T>, DiskHangError> {
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(before) = stuck.as_ref() {
-            if !before.over.load(Ordering::Relaxed) {
+        if let Some(hung) = stuck.as_ref() {
+            if !hung.finished.load(Ordering::Relaxed) {
                 return Err(DiskHangError {
-                    what: before.what,
-                    for_at_least: before.since.elapsed(),
+                    operation: hung.operation,
+                    stalled_for: hung.since.elapsed(),
                 });
             }
             *stuck = None;
         }
-        let over = Arc::new(AtomicBool::new(false));
-        let guard = FinishGuard(over.clone());
+        let finished = Arc::new(AtomicBool::new(false));
+        let guard = FinishGuard(finished.clone());
         let task = tokio::task::spawn_blocking(move || {
             let _guard = guard;
             work()
         });
-        Ok(DiskTask { task, what, over })
+        Ok(WatchedDiskTask {
+            task,
+            operation,
+            finished,
+        })
     }
 
     /// Marks an operation as hung and returns the error to report.
-    pub fn mark_hung<T>(&self, working: &DiskTask<T>, for_at_least: Duration) -> DiskHangError {
+    pub fn mark_hung<T>(
+        &self,
+        running: &WatchedDiskTask<T>,
+        stalled_for: Duration,
+    ) -> DiskHangError {
         let since = Instant::now();
         *self.stuck.lock().unwrap_or_else(PoisonError::into_inner) = Some(HungOperation {
-            what: working.what,
-            since: since.checked_sub(for_at_least).unwrap_or(since),
-            over: working.over.clone(),
+            operation: running.operation,
+            since: since.checked_sub(stalled_for).unwrap_or(since),
+            finished: running.finished.clone(),
         });
         DiskHangError {
-            what: working.what,
-            for_at_least,
+            operation: running.operation,
+            stalled_for,
         }
     }
 
     /// Waits up to [`HANG_TIMEOUT`] for an operation to finish.
-    pub async fn join<T>(&self, mut working: DiskTask<T>) -> Result<T, DiskHangError> {
-        match tokio::time::timeout(HANG_TIMEOUT, &mut working.task).await {
-            Ok(ended) => Ok(unwrap_or_resume_panic(ended)),
-            Err(_) => Err(self.mark_hung(&working, HANG_TIMEOUT)),
+    pub async fn join<T>(&self, mut running: WatchedDiskTask<T>) -> Result<T, DiskHangError> {
+        match tokio::time::timeout(HANG_TIMEOUT, &mut running.task).await {
+            Ok(joined) => Ok(unwrap_or_resume_panic(joined)),
+            Err(_) => Err(self.mark_hung(&running, HANG_TIMEOUT)),
         }
     }
 }
 
 /// Runs a short operation without an async runtime. Fails after [`HANG_TIMEOUT`].
 pub fn run_without_runtime<T: Send + 'static>(
-    what: &'static str,
+    operation: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, DiskHangError> {
-    let (done, ended) = std::sync::mpsc::channel();
-    std::thread::spawn(move || done.send(catch_unwind(AssertUnwindSafe(work))));
-    let result = ended
+    let (sender, receiver) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(catch_unwind(AssertUnwindSafe(work))));
+    let result = receiver
         .recv_timeout(HANG_TIMEOUT)
         .map_err(|_| DiskHangError {
-            what,
-            for_at_least: HANG_TIMEOUT,
+            operation,
+            stalled_for: HANG_TIMEOUT,
         })?;
     Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
 }
 
-fn unwrap_or_resume_panic<T>(ended: Result<T, tokio::task::JoinError>) -> T {
-    match ended {
+fn unwrap_or_resume_panic<T>(joined: Result<T, tokio::task::JoinError>) -> T {
+    match joined {
         Ok(value) => value,
         // The task is never canceled, so this is a panic. Propagate it to the caller.
         Err(error) => resume_unwind(error.into_panic()),
@@ -228,18 +236,18 @@ mod tests {
         let disk = DiskWatchdog::default();
         assert_eq!(disk.run("a look", || 7).await.unwrap(), 7);
         let (let_go, waits) = channel::<()>();
-        let working = disk.start("writing a file", move || waits.recv()).unwrap();
+        let running = disk.start("writing a file", move || waits.recv()).unwrap();
         // Simulate the timeout in `run`.
-        let message = disk.mark_hung(&working, HANG_TIMEOUT).to_string();
+        let message = disk.mark_hung(&running, HANG_TIMEOUT).to_string();
         assert!(
             message.contains("no progress for 30s while writing a file"),
             "{message}"
         );
         let refused = disk.run("another write", || ()).await.unwrap_err();
-        assert_eq!(refused.what, "writing a file");
+        assert_eq!(refused.operation, "writing a file");
         assert_eq!(refused.as_first_reported().to_string(), message);
         let_go.send(()).unwrap();
-        working.task.await.unwrap().unwrap();
+        running.task.await.unwrap().unwrap();
         disk.run("another write", || ()).await.unwrap();
     }
 }

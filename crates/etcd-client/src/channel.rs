@@ -2,7 +2,7 @@
 
 use crate::error::MemberError;
 use crate::tls::pem_file::{read_certificates, read_client_certificate, read_client_key};
-use crate::tls::verifier::GoCompatibleVerifier;
+use crate::tls::verifier::GoCompatibleCertVerifier;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -82,18 +82,18 @@ pub async fn open(connection: &ConnectionConfig) -> Result<(String, Channel), Me
         // Leave room for other responses while a stream is not being read.
         .initial_connection_window_size(2 * WINDOW_BYTES);
     if url.starts_with("https://") {
-        let (config, trust) = load_tls_config(connection).await?;
+        let (config, verifier) = load_tls_config(connection).await?;
         endpoint = endpoint
-            .tls_config_with_verifier(config, Arc::new(trust))
+            .tls_config_with_verifier(config, Arc::new(verifier))
             .map_err(|error| connection.error(format_error_chain(&error)))?;
     }
     // The timeout covers the TLS handshake, because a frozen member still accepts connections.
     let connecting = endpoint.connect_with_connector(BufferedConnector::new(DIAL_TIMEOUT));
     let channel = tokio::time::timeout(DIAL_TIMEOUT, connecting)
         .await
-        .map_err(|_| MemberError::NoAnswer {
+        .map_err(|_| MemberError::Timeout {
             endpoint: url.clone(),
-            what: "the connection attempt",
+            request: "the connection attempt",
             within: DIAL_TIMEOUT,
         })?
         .map_err(|error| MemberError::Dial {
@@ -112,11 +112,11 @@ pub async fn open(connection: &ConnectionConfig) -> Result<(String, Channel), Me
 fn handshake_hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     let text = format_error_chain(error);
-    let is_other = text.contains("InvalidContentType");
+    let is_not_tls = text.contains("InvalidContentType");
     if text.contains("UnknownIssuer") {
         "; the server certificate is not signed by any CA in the --cacert file"
     } else if url.starts_with("https://")
-        && (is_other || has_io_error_kind(error, &[UnexpectedEof, ConnectionReset, BrokenPipe]))
+        && (is_not_tls || has_io_error_kind(error, &[UnexpectedEof, ConnectionReset, BrokenPipe]))
     {
         "; if the member does not use TLS, specify an http:// endpoint"
     } else {
@@ -133,31 +133,31 @@ fn has_io_error_kind(error: &(dyn std::error::Error + 'static), kinds: &[io::Err
 
 /// Returns the endpoint as a URL. The scheme defaults to https if a certificate is configured.
 fn endpoint_url(connection: &ConnectionConfig) -> Result<String, MemberError> {
-    let given = connection.endpoint.trim();
-    if given.is_empty() {
+    let endpoint = connection.endpoint.trim();
+    if endpoint.is_empty() {
         return Err(
             connection.error("the endpoint is empty; specify a URL such as https://127.0.0.1:2379")
         );
     }
-    if given.contains(',') {
+    if endpoint.contains(',') {
         return Err(connection.error(
             "only one endpoint is allowed, because all requests must go to the same member",
         ));
     }
-    match given.split_once("://") {
-        Some(("http" | "https", _)) => Ok(given.into()),
+    match endpoint.split_once("://") {
+        Some(("http" | "https", _)) => Ok(endpoint.into()),
         Some(_) => Err(connection.error("the scheme must be http or https")),
         None if connection.ca_file.is_some() || connection.cert_file.is_some() => {
-            Ok(format!("https://{given}"))
+            Ok(format!("https://{endpoint}"))
         }
-        None => Ok(format!("http://{given}")),
+        None => Ok(format!("http://{endpoint}")),
     }
 }
 
 /// Loads the client identity and the server certificate verifier.
 async fn load_tls_config(
     connection: &ConnectionConfig,
-) -> Result<(ClientTlsConfig, GoCompatibleVerifier), MemberError> {
+) -> Result<(ClientTlsConfig, GoCompatibleCertVerifier), MemberError> {
     let ca = connection.ca_file.as_ref().ok_or_else(|| {
         connection.error(
             "https requires a CA certificate; specify one with --cacert. If this machine \
@@ -169,36 +169,36 @@ async fn load_tls_config(
         path: ca.clone(),
         source: io::Error::new(io::ErrorKind::InvalidData, problem),
     };
-    let trust = GoCompatibleVerifier::new(read_with_timeout(ca, read_certificates).await?)
+    let verifier = GoCompatibleCertVerifier::new(read_with_timeout(ca, read_certificates).await?)
         .map_err(unusable)?;
     let config = ClientTlsConfig::new();
     let config = match (&connection.cert_file, &connection.key_file) {
         (Some(cert), Some(key)) => {
             let cert = read_with_timeout(cert, read_client_certificate).await?;
-            let own = cert.clone();
-            let key = read_with_timeout(key, move |path| read_client_key(path, &own)).await?;
+            let cert_pem = cert.clone();
+            let key = read_with_timeout(key, move |path| read_client_key(path, &cert_pem)).await?;
             config.identity(Identity::from_pem(cert, key))
         }
         (None, None) => config,
         _ => return Err(connection.error("--cert and --key must be used together")),
     };
-    Ok((config, trust))
+    Ok((config, verifier))
 }
 
 /// Reads a certificate or key on a blocking thread, because the file may be a pipe or on a hung
 /// disk.
 async fn read_with_timeout<T: Send + 'static>(
     path: &Path,
-    how: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    load: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, MemberError> {
-    let own = path.to_path_buf();
-    let reading = tokio::task::spawn_blocking(move || how(&own));
-    let read = match tokio::time::timeout(DIAL_TIMEOUT, reading).await {
-        Ok(Ok(read)) => read,
+    let owned_path = path.to_path_buf();
+    let reading = tokio::task::spawn_blocking(move || load(&owned_path));
+    let result = match tokio::time::timeout(DIAL_TIMEOUT, reading).await {
+        Ok(Ok(result)) => result,
         Ok(Err(error)) => Err(io::Error::other(error)),
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut)),
     };
-    read.map_err(|source| MemberError::File {
+    result.map_err(|source| MemberError::File {
         path: path.into(),
         source,
     })
@@ -209,9 +209,9 @@ pub fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
+        let message = error.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
         cause = error.source();
     }

@@ -22,12 +22,12 @@ pub enum MemberError {
         refused: bool,
     },
     #[error(
-        "{endpoint} did not respond to {what} within {}s; the member or its disk may be hung", .within.as_secs()
+        "{endpoint} did not respond to {request} within {}s; the member or its disk may be hung", .within.as_secs()
     )]
-    NoAnswer {
+    Timeout {
         endpoint: String,
         /// The request, such as `the status request`.
-        what: &'static str,
+        request: &'static str,
         within: Duration,
     },
     #[error("{endpoint} closed the connection without responding: {problem}{hint}")]
@@ -44,7 +44,7 @@ pub enum MemberError {
         "{endpoint} stopped sending data with {remaining_bytes} bytes remaining. The member \
          probably cannot read its own database. Check its disk and logs"
     )]
-    EmptyPieces {
+    EmptyChunks {
         endpoint: String,
         remaining_bytes: u64,
     },
@@ -67,7 +67,7 @@ impl MemberError {
     pub fn is_timeout(&self) -> bool {
         matches!(
             self,
-            MemberError::NoAnswer { .. } | MemberError::Stalled { .. }
+            MemberError::Timeout { .. } | MemberError::Stalled { .. }
         )
     }
 

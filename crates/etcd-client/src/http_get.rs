@@ -18,12 +18,12 @@ type AnyError = Box<dyn Error + Send + Sync>;
 
 /// Fetches `path` from the connection's endpoint.
 pub(super) async fn get(connection: &ConnectionConfig, path: &str) -> Result<Bytes, MemberError> {
-    let within = DIAL_TIMEOUT;
-    let answer = tokio::time::timeout(within, fetch(connection, path)).await;
-    answer.map_err(|_| MemberError::NoAnswer {
+    let timeout = DIAL_TIMEOUT;
+    let response = tokio::time::timeout(timeout, fetch(connection, path)).await;
+    response.map_err(|_| MemberError::Timeout {
         endpoint: connection.endpoint.clone(),
-        what: "an HTTP request",
-        within,
+        request: "an HTTP request",
+        within: timeout,
     })?
 }
 
@@ -42,8 +42,8 @@ async fn fetch(connection: &ConnectionConfig, path: &str) -> Result<Bytes, Membe
         poll_fn(|context| channel.poll_ready(context))
             .await
             .map_err(|error| failed(&error))?;
-        let answer = channel.call(request).await;
-        read_body(answer.map_err(|error| failed(&error))?).await
+        let response = channel.call(request).await;
+        read_body(response.map_err(|error| failed(&error))?).await
     };
     text.map_err(|error| failed(&*error))
 }
@@ -53,21 +53,21 @@ async fn fetch_http1(address: &str, path: &str) -> Result<Bytes, AnyError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let request = http::Request::get(path).header(http::header::HOST, address);
     let request = request.body(http_body_util::Empty::<Bytes>::new())?;
-    let asked = async { read_body(sender.send_request(request).await?).await };
+    let exchange = async { read_body(sender.send_request(request).await?).await };
     tokio::select! {
-        text = asked => text,
-        ended = connection => Err(ended.err().map_or("the connection was closed".into(), Into::into)),
+        text = exchange => text,
+        closed = connection => Err(closed.err().map_or("the connection was closed".into(), Into::into)),
     }
 }
 
-async fn read_body<B: Body>(answer: http::Response<B>) -> Result<Bytes, AnyError>
+async fn read_body<B: Body>(response: http::Response<B>) -> Result<Bytes, AnyError>
 where
     B::Error: Into<AnyError>,
 {
-    let status = answer.status();
+    let status = response.status();
     if !status.is_success() {
         return Err(format!("unexpected HTTP status {status}").into());
     }
-    let body = Limited::new(answer.into_body(), MAX_BYTES);
+    let body = Limited::new(response.into_body(), MAX_BYTES);
     Ok(body.collect().await?.to_bytes())
 }

@@ -2,19 +2,19 @@
 //! response comes from the member that was asked.
 //!
 //! - [`channel`], [`tls`]: connection setup and certificate verification.
-//! - `keys`, `maintenance`, `membership`, [`watch`]: the gRPC calls.
-//! - `metrics`, `peer_api`, [`v2_api`]: the HTTP endpoints.
+//! - `get_put`, `maintenance`, `membership`, [`watch`]: the gRPC calls.
+//! - `metrics`, `peer_member_list`, [`v2_api`]: the HTTP endpoints.
 
 mod alarm;
 pub mod channel;
 pub(crate) mod error;
+mod get_put;
 mod http_get;
-mod keys;
+mod inspect_revisions;
 mod maintenance;
 mod membership;
 mod metrics;
-mod peer_api;
-mod recent_writes;
+mod peer_member_list;
 pub mod tls;
 mod url;
 pub mod v2_api;
@@ -26,10 +26,10 @@ use channel::{DIAL_TIMEOUT, format_error_chain, open};
 pub use error::MemberError;
 use error::{STALL_TIMEOUT, closed_connection_hint};
 pub use metrics::{MemberMetrics, local_metrics, peer_metrics};
-pub use peer_api::fetch_peer_client_urls;
+pub use peer_member_list::fetch_peer_client_urls;
 use prost::Message;
 use std::time::Duration;
-pub use tls::verifier::GoCompatibleVerifier;
+pub use tls::verifier::GoCompatibleCertVerifier;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, TimeoutExpired};
@@ -140,18 +140,19 @@ impl MemberClient {
     /// it computes the hash.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvOutcome, MemberError> {
         let request = || self.request(api::HashKvRequest { revision }, HASH_TIMEOUT);
-        let mut answer = self.send_hash_kv(request()).await?;
+        let mut result = self.send_hash_kv(request()).await?;
         // Tokens expire after five minutes by default (`--auth-token-ttl`), and a backup can take
         // longer than that to reach this comparison.
-        let is_forgotten = matches!(&answer, Err(status) if status.code() == Code::Unauthenticated);
-        if let Some(user) = self.user.as_ref().filter(|_| is_forgotten) {
+        let token_expired =
+            matches!(&result, Err(status) if status.code() == Code::Unauthenticated);
+        if let Some(user) = self.user.as_ref().filter(|_| token_expired) {
             let mut request = request();
             if let Some(token) = self.authenticate(user).await? {
                 request.metadata_mut().insert("token", token);
             }
-            answer = self.send_hash_kv(request).await?;
+            result = self.send_hash_kv(request).await?;
         }
-        match answer {
+        match result {
             Ok(response) => {
                 let response = response.into_inner();
                 Ok(HashKvOutcome::Hash(HashKv {
@@ -176,8 +177,8 @@ impl MemberClient {
         request: Request<api::HashKvRequest>,
     ) -> Result<Result<tonic::Response<api::HashKvResponse>, tonic::Status>, MemberError> {
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = client.hash_kv(request);
-        self.await_response("the HashKV request", HASH_TIMEOUT, answer)
+        let pending = client.hash_kv(request);
+        self.await_response("the HashKV request", HASH_TIMEOUT, pending)
             .await
     }
 
@@ -218,9 +219,9 @@ impl MemberClient {
     ) -> Result<Vec<MemberListEntry>, MemberError> {
         let request = self.request(api::MemberListRequest { linearizable }, timeout);
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = client.member_list(request);
+        let pending = client.member_list(request);
         let list = self
-            .call("the member list request", timeout, answer)
+            .call("the member list request", timeout, pending)
             .await?;
         Ok(list.members.into_iter().map(member_from_proto).collect())
     }
@@ -273,13 +274,13 @@ impl MemberClient {
         };
         let request = self.request(request, QUORUM_TIMEOUT);
         let mut client = KvClient::new(self.channel.clone());
-        let answer = client.range(request).await;
-        let answer = answer
+        let response = client.range(request).await;
+        let response = response
             .map_err(|status| self.map_status(status))?
             .into_inner();
-        let found = answer.kvs.first();
-        let found = found.and_then(|encoded| api::KeyValue::decode(encoded.as_slice()).ok());
-        Ok(found.map(|found| found.value))
+        let record = response.kvs.first();
+        let record = record.and_then(|encoded| api::KeyValue::decode(encoded.as_slice()).ok());
+        Ok(record.map(|record| record.value))
     }
 
     /// Starts streaming the member's database. The member forces a commit and retains old pages
@@ -297,24 +298,24 @@ impl MemberClient {
             .map_err(|status| self.map_status(status))?;
         Ok(SnapshotStream {
             endpoint: self.endpoint.clone(),
-            pieces: response.into_inner(),
-            empty_pieces: 0,
+            chunks: response.into_inner(),
+            empty_chunks: 0,
         })
     }
 
     /// Waits slightly longer than the request's own deadline, in case the connection is dead.
     async fn await_response<T>(
         &self,
-        what: &'static str,
-        within: Duration,
+        operation: &'static str,
+        timeout: Duration,
         request: impl Future<Output = Result<T, tonic::Status>>,
     ) -> Result<Result<T, tonic::Status>, MemberError> {
-        match tokio::time::timeout(within + RESPONSE_GRACE_PERIOD, request).await {
-            Ok(answer) if !answer.as_ref().is_err_and(is_timeout) => Ok(answer),
-            _ => Err(MemberError::NoAnswer {
+        match tokio::time::timeout(timeout + RESPONSE_GRACE_PERIOD, request).await {
+            Ok(result) if !result.as_ref().is_err_and(is_timeout) => Ok(result),
+            _ => Err(MemberError::Timeout {
                 endpoint: self.endpoint.clone(),
-                what,
-                within,
+                request: operation,
+                within: timeout,
             }),
         }
     }
@@ -322,12 +323,12 @@ impl MemberClient {
     /// Like [`Self::await_response`], but treats every error status as a failure.
     async fn call<T>(
         &self,
-        what: &'static str,
-        within: Duration,
+        operation: &'static str,
+        timeout: Duration,
         request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, MemberError> {
-        let answer = self.await_response(what, within, request).await?;
-        let response = answer.map_err(|status| self.map_status(status))?;
+        let result = self.await_response(operation, timeout, request).await?;
+        let response = result.map_err(|status| self.map_status(status))?;
         Ok(response.into_inner())
     }
 
@@ -359,9 +360,9 @@ impl MemberClient {
         };
         let request = self.request(request, DIAL_TIMEOUT);
         let mut client = AuthClient::new(self.channel.clone());
-        let answer = client.authenticate(request);
-        let answer = self.await_response("the authentication request", DIAL_TIMEOUT, answer);
-        let token = match answer.await? {
+        let pending = client.authenticate(request);
+        let pending = self.await_response("the authentication request", DIAL_TIMEOUT, pending);
+        let token = match pending.await? {
             Ok(response) => response.into_inner().token,
             Err(status) if status.message().contains(AUTH_NOT_ENABLED) => return Ok(None),
             Err(status) => return Err(self.map_status(status)),
@@ -404,13 +405,13 @@ fn status_to_error(endpoint: &str, hint: &'static str, status: tonic::Status) ->
     // A status that the member sent has no source. One with a source means that the connection
     // broke.
     let source = std::error::Error::source(&status);
-    let mut causes_of = std::iter::successors(source, |cause| cause.source());
-    let is_silence = |cause: &(dyn std::error::Error + 'static)| {
+    let mut causes = std::iter::successors(source, |cause| cause.source());
+    let is_ping_timeout = |cause: &(dyn std::error::Error + 'static)| {
         let error = cause.downcast_ref::<hyper::Error>();
         error.is_some_and(hyper::Error::is_timeout)
     };
     // The member did not answer a keepalive ping.
-    if causes_of.any(is_silence) {
+    if causes.any(is_ping_timeout) {
         return MemberError::Stalled {
             endpoint: endpoint.into(),
         };
@@ -431,8 +432,8 @@ fn status_to_error(endpoint: &str, hint: &'static str, status: tonic::Status) ->
 /// A stream of a member's database, followed by its checksum trailer.
 pub struct SnapshotStream {
     endpoint: String,
-    pieces: tonic::Streaming<api::SnapshotResponse>,
-    empty_pieces: u32,
+    chunks: tonic::Streaming<api::SnapshotResponse>,
+    empty_chunks: u32,
 }
 
 impl SnapshotStream {
@@ -440,24 +441,24 @@ impl SnapshotStream {
     /// complete.
     pub async fn next(&mut self) -> Result<Option<tonic::codegen::Bytes>, MemberError> {
         loop {
-            let piece = tokio::time::timeout(STALL_TIMEOUT, self.pieces.message())
+            let chunk = tokio::time::timeout(STALL_TIMEOUT, self.chunks.message())
                 .await
                 .map_err(|_| MemberError::Stalled {
                     endpoint: self.endpoint.clone(),
                 })?
                 .map_err(|status| status_to_error(&self.endpoint, "", status))?;
-            let Some(piece) = piece else {
+            let Some(chunk) = chunk else {
                 return Ok(None);
             };
-            if !piece.blob.is_empty() {
-                self.empty_pieces = 0;
-                return Ok(Some(piece.blob));
+            if !chunk.blob.is_empty() {
+                self.empty_chunks = 0;
+                return Ok(Some(chunk.blob));
             }
-            self.empty_pieces += 1;
-            if self.empty_pieces > MAX_EMPTY_CHUNKS {
-                return Err(MemberError::EmptyPieces {
+            self.empty_chunks += 1;
+            if self.empty_chunks > MAX_EMPTY_CHUNKS {
+                return Err(MemberError::EmptyChunks {
                     endpoint: self.endpoint.clone(),
-                    remaining_bytes: piece.remaining_bytes,
+                    remaining_bytes: chunk.remaining_bytes,
                 });
             }
         }

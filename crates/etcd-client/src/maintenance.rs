@@ -31,21 +31,21 @@ impl MemberClient {
         };
         let request = self.request(request, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = self
+        let response = self
             .call("the alarm request", CHANGE_TIMEOUT, client.alarm(request))
             .await?;
-        Ok(answer.alarms)
+        Ok(response.alarms)
     }
 
     /// Lists the cluster's alarms. Requires a quorum.
     pub async fn alarms(&self) -> Result<Vec<Alarm>, MemberError> {
         let alarms = self.alarm(api::AlarmAction::Get, 0, 0).await?;
-        let alarm = |one: api::AlarmMember| Alarm {
-            member_id: one.member_id,
-            kind: match api::AlarmType::try_from(one.alarm) {
+        let alarm = |raw: api::AlarmMember| Alarm {
+            member_id: raw.member_id,
+            kind: match api::AlarmType::try_from(raw.alarm) {
                 Ok(api::AlarmType::Nospace) => AlarmKind::NoSpace,
                 Ok(api::AlarmType::Corrupt) => AlarmKind::Corrupt,
-                _ => AlarmKind::Other(one.alarm),
+                _ => AlarmKind::Other(raw.alarm),
             },
         };
         Ok(alarms.into_iter().map(alarm).collect())
@@ -69,12 +69,12 @@ impl MemberClient {
         };
         let request = self.request(request, MAINTENANCE_TIMEOUT);
         let mut client = KvClient::new(self.channel.clone());
-        let answer = self.await_response(
+        let pending = self.await_response(
             "the compaction request",
             MAINTENANCE_TIMEOUT,
             client.compact(request),
         );
-        match answer.await? {
+        match pending.await? {
             Err(status) if !status.message().contains("has been compacted") => {
                 Err(self.map_status(status))
             }
@@ -99,12 +99,12 @@ impl MemberClient {
     pub async fn move_leader(&self, target_id: u64) -> Result<(), MemberError> {
         let request = self.request(api::MoveLeaderRequest { target_id }, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = self.await_response(
+        let pending = self.await_response(
             "the leadership transfer request",
             CHANGE_TIMEOUT,
             client.move_leader(request),
         );
-        match answer.await? {
+        match pending.await? {
             Err(status) if !status.message().contains("not leader") => Err(self.map_status(status)),
             _ => Ok(()),
         }
@@ -119,9 +119,9 @@ impl MemberClient {
             ttl: PROBE_LEASE_TTL_S,
         };
         let request = self.request(ttl, CHANGE_TIMEOUT);
-        let answer = client.lease_grant(request);
-        let answer = self.await_response("the test write", CHANGE_TIMEOUT, answer);
-        let id = match answer.await? {
+        let pending = client.lease_grant(request);
+        let pending = self.await_response("the test write", CHANGE_TIMEOUT, pending);
+        let id = match pending.await? {
             Ok(granted) => granted.into_inner().id,
             Err(status) if status.message().contains("database space exceeded") => {
                 return Ok(false);

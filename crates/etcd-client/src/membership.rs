@@ -49,12 +49,12 @@ impl MemberClient {
     pub async fn promote(&self, id: u64) -> Result<bool, MemberError> {
         let request = self.request(api::MemberPromoteRequest { id }, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.await_response(
+        let pending = self.await_response(
             "the request to promote a member",
             CHANGE_TIMEOUT,
             client.member_promote(request),
         );
-        match answer.await? {
+        match pending.await? {
             Ok(_) => Ok(true),
             Err(status)
                 if status.code() == Code::FailedPrecondition
@@ -71,11 +71,11 @@ impl MemberClient {
     pub async fn disarm_orphaned_alarms(&self, members: &[u64]) -> Result<usize, MemberError> {
         let alarms = self.alarm(api::AlarmAction::Get, 0, 0).await?;
         let mut removed = 0;
-        for other in alarms
+        for orphan in alarms
             .iter()
             .filter(|alarm| !members.contains(&alarm.member_id))
         {
-            self.alarm(api::AlarmAction::Deactivate, other.member_id, other.alarm)
+            self.alarm(api::AlarmAction::Deactivate, orphan.member_id, orphan.alarm)
                 .await?;
             removed += 1;
         }

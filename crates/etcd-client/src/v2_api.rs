@@ -20,12 +20,13 @@ struct RootNode {
 /// Returns true if the member has v2 keys. Returns false if the API is disabled or listing is
 /// denied.
 pub async fn has_v2_keys(connection: &ConnectionConfig) -> bool {
-    let answer = get(connection, "/v2/keys/").await;
-    answer.is_ok_and(|text| has_keys(&text))
+    let body = get(connection, "/v2/keys/").await;
+    body.is_ok_and(|text| has_keys(&text))
 }
 
 fn has_keys(text: &[u8]) -> bool {
-    serde_json::from_slice::<KeysResponse>(text).is_ok_and(|answer| !answer.node.nodes.is_empty())
+    serde_json::from_slice::<KeysResponse>(text)
+        .is_ok_and(|response| !response.node.nodes.is_empty())
 }
 
 #[cfg(test)]

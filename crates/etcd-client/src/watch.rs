@@ -13,7 +13,7 @@ use super::api::watch_client::WatchClient;
 use super::api::watch_request::RequestUnion;
 use super::channel::DIAL_TIMEOUT;
 use super::{MemberClient, MemberError, QUORUM_TIMEOUT, api, status_to_error};
-use change_log::{InvalidEvent, MAX_RECORD_BYTES, WatchResponse, WatchedChange};
+use change_log::{InvalidWatchEvent, MAX_RECORD_BYTES, WatchResponse, WatchedChange};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -37,7 +37,7 @@ pub enum WatchError {
     #[error("etcd canceled the watch: {0}")]
     Canceled(String),
     #[error(transparent)]
-    Invalid(#[from] InvalidEvent),
+    Invalid(#[from] InvalidWatchEvent),
 }
 
 /// The responses of a watch. Dropping it cancels the watch.
@@ -90,8 +90,8 @@ impl WatchEvents {
     pub fn decode(
         &self,
         received_at: Timestamp,
-        each: &mut dyn FnMut(WatchedChange),
-    ) -> Result<(), InvalidEvent> {
+        on_change: &mut dyn FnMut(WatchedChange),
+    ) -> Result<(), InvalidWatchEvent> {
         let response = WatchResponse {
             revision: self.response.header.unwrap_or_default().revision,
             created_at_revision: self.created_at_revision,
@@ -99,7 +99,7 @@ impl WatchEvents {
         };
         let events = self.response.events.iter();
         let events = events.map(|event| (event.r#type() == EventType::Delete, &*event.kv));
-        response.decode(events, each)
+        response.decode(events, on_change)
     }
 }
 
@@ -137,9 +137,9 @@ impl MemberClient {
     pub async fn watch(&self, start_revision: Option<i64>) -> Result<Watch, WatchError> {
         let mut responses = self.open_watch(start_revision.unwrap_or(0), false).await?;
         let created = tokio::time::timeout(DIAL_TIMEOUT, responses.next()).await;
-        let created = created.map_err(|_| MemberError::NoAnswer {
+        let created = created.map_err(|_| MemberError::Timeout {
             endpoint: self.endpoint.clone(),
-            what: "the watch request",
+            request: "the watch request",
             within: DIAL_TIMEOUT,
         })??;
         Ok(Watch {

@@ -14,7 +14,7 @@ pub enum FileAccessError {
     },
     #[error("cannot use the temporary file: {source}")]
     Scratch { source: io::Error },
-    /// The [`Progress`] callback canceled the operation.
+    /// The [`ProgressCallback`] callback canceled the operation.
     #[error("cancelled")]
     Cancelled,
 }
@@ -33,7 +33,7 @@ impl FileAccessError {
 }
 
 /// Receives the number of bytes processed since the last call, and returns whether to continue.
-pub type Progress<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
+pub type ProgressCallback<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
 pub(crate) fn report_progress(
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,

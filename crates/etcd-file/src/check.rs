@@ -2,14 +2,14 @@
 //!
 //! A snapshot's SHA-256 is checked separately, because it needs file order, not tree order.
 
-use crate::bolt::{self, BoltFile, BoltOpenError, Meta};
+use crate::bolt::{self, BoltFile, BoltOpenError, MetaPage};
 use crate::finding::{Finding, Findings};
-use crate::mvcc::{CapturedValues, ContentChecker, ContentSummary};
-use crate::{FileAccessError, Progress, ReadAhead, ReadAt, ScratchSource};
+use crate::mvcc::{CapturedKeyValues, ContentChecker, ContentSummary};
+use crate::{FileAccessError, ProgressCallback, ReadAhead, ReadAt, ScratchFileFactory};
 
 /// The source of a file, which determines how strictly its meta pages are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FileOrigin {
+pub enum DatabaseFileKind {
     /// A snapshot with a trailer. The server wrote both meta pages for it, so both must be valid.
     Snapshot,
     /// A member's database or a copy of it. One meta page may be torn after a crash.
@@ -23,7 +23,7 @@ const MAX_TXID: u64 = 1 << 62;
 #[derive(Debug, Clone, Default)]
 pub struct CheckReport {
     /// The newest valid meta. `None` if there is none or the file is truncated.
-    pub meta: Option<Meta>,
+    pub meta: Option<MetaPage>,
     /// The high-water mark times the page size. `None` if `meta` is.
     pub logical_bytes: Option<u64>,
     /// Number of pages that the trees use, including overflow pages.
@@ -44,20 +44,26 @@ pub struct CheckReport {
 /// Uses at most about 16 MiB of memory for any file, and spills the rest to `scratch`.
 pub fn check(
     file: &dyn ReadAt,
-    origin: FileOrigin,
-    scratch: &dyn ScratchSource,
-    progress: Progress<'_>,
+    origin: DatabaseFileKind,
+    scratch: &dyn ScratchFileFactory,
+    progress: ProgressCallback<'_>,
 ) -> Result<CheckReport, FileAccessError> {
-    check_and_capture(file, origin, CapturedValues::default(), scratch, progress)
+    check_and_capture(
+        file,
+        origin,
+        CapturedKeyValues::default(),
+        scratch,
+        progress,
+    )
 }
 
-/// Like [`check`], but also captures the values of the keys in `noticed`.
+/// Like [`check`], but also captures the values of the keys in `captured`.
 pub fn check_and_capture(
     file: &dyn ReadAt,
-    origin: FileOrigin,
-    noticed: CapturedValues,
-    scratch: &dyn ScratchSource,
-    progress: Progress<'_>,
+    origin: DatabaseFileKind,
+    captured: CapturedKeyValues,
+    scratch: &dyn ScratchFileFactory,
+    progress: ProgressCallback<'_>,
 ) -> Result<CheckReport, FileAccessError> {
     let mut checked = CheckReport::default();
     let file = ReadAhead::new(file).map_err(FileAccessError::read(0))?;
@@ -73,7 +79,7 @@ pub fn check_and_capture(
     checked.logical_bytes = Some(bolt.logical_bytes());
     check_metas(&bolt, origin, &mut checked.structure);
 
-    let mut content = ContentChecker::new(scratch, noticed);
+    let mut content = ContentChecker::new(scratch, captured);
     let report = bolt::check(&bolt, &mut content, &mut checked.structure, progress)?;
     checked.tree_pages = report.tree_pages;
     let (mut summary, findings, missing) = content.finish(&bolt)?;
@@ -84,7 +90,7 @@ pub fn check_and_capture(
     Ok(checked)
 }
 
-fn check_metas(bolt: &BoltFile<'_>, origin: FileOrigin, findings: &mut Findings) {
+fn check_metas(bolt: &BoltFile<'_>, origin: DatabaseFileKind, findings: &mut Findings) {
     for (page, meta) in (0..).zip(bolt.metas) {
         let Err(problem) = meta else { continue };
         let offset_bytes = bolt.page_offset(page);
@@ -94,8 +100,8 @@ fn check_metas(bolt: &BoltFile<'_>, origin: FileOrigin, findings: &mut Findings)
         ))
         .on_page(page, offset_bytes);
         findings.push(match origin {
-            FileOrigin::Snapshot => finding,
-            FileOrigin::Database => finding.as_warning(),
+            DatabaseFileKind::Snapshot => finding,
+            DatabaseFileKind::Database => finding.as_warning(),
         });
     }
     // When the ID wraps around to 0, bbolt frees pages that are in use.
@@ -106,7 +112,7 @@ fn check_metas(bolt: &BoltFile<'_>, origin: FileOrigin, findings: &mut Findings)
         )));
     }
     let extra_bytes = bolt.size_bytes.saturating_sub(bolt.logical_bytes());
-    if origin == FileOrigin::Snapshot && extra_bytes > 0 {
+    if origin == DatabaseFileKind::Snapshot && extra_bytes > 0 {
         let finding = Finding::error(format!(
             "{extra_bytes} trailing bytes past the high-water mark (page {}); etcd ignores them",
             bolt.meta.high_water_mark

@@ -1,7 +1,7 @@
 //! Reads, verifies and writes etcd's on-disk formats.
 //!
 //! This crate uses neither the network nor the clock. It accesses the disk only through [`ReadAt`]
-//! and [`Scratch`], so the caller controls all I/O. Every length read from a file is checked before
+//! and [`ScratchStorage`], so the caller controls all I/O. Every length read from a file is checked before
 //! use, and memory does not grow with the file size.
 //!
 //! A check reads each page once, through a 64 KiB buffer, and spills per-key state to scratch
@@ -14,27 +14,27 @@
 //! - [`new_cluster`]: preparing a database to seed a new cluster.
 //! - [`roll_forward`]: rolling a database forward or back.
 //! - [`keyspace`]: listing and comparing live keys, and replaying the WAL onto them.
-//! - [`snapshot_file`]: the SHA-256 trailer that `etcdctl snapshot save` writes.
-//! - [`sorter`]: external sorting.
-//! - [`wire`]: protobuf encoding.
+//! - [`snapshot_trailer`]: the SHA-256 trailer that `etcdctl snapshot save` writes.
+//! - [`external_sort`]: external sorting.
+//! - [`protobuf_wire`]: protobuf encoding.
 
 mod access_error;
 pub mod bolt;
 pub mod check;
+pub mod external_sort;
 pub mod finding;
 pub mod keyspace;
 pub mod membership;
 pub mod mvcc;
 pub mod new_cluster;
+pub mod protobuf_wire;
 pub mod raft;
 mod read_at;
 pub mod roll_forward;
-mod scratch;
-pub mod snapshot_file;
-pub mod sorter;
-pub mod wire;
+mod scratch_file;
+pub mod snapshot_trailer;
 
-pub use access_error::{FileAccessError, Progress};
+pub use access_error::{FileAccessError, ProgressCallback};
 pub(crate) use read_at::ReadAhead;
-pub use read_at::{FilePrefix, ReadAt};
-pub use scratch::{Scratch, ScratchSource};
+pub use read_at::{LengthLimitedFile, ReadAt};
+pub use scratch_file::{ScratchFileFactory, ScratchStorage};

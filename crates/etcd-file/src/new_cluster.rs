@@ -3,9 +3,9 @@
 
 use crate::bolt::{BoltRewrite, BucketEntries, RewriteError};
 use crate::membership::{MemberIdentity, StoredMember};
-use crate::mvcc::buckets::{KEY_BUCKET, META_BUCKET};
+use crate::mvcc::bucket_names::{KEY_BUCKET, META_BUCKET};
 use crate::mvcc::startup_checks::{NO_SPACE, parse_alarm};
-use crate::mvcc::{RecordKey, Revision, RevisionError};
+use crate::mvcc::{ParseRevisionError, Revision, RevisionKey};
 use serde::Deserialize;
 
 const MEMBERS: &[u8] = b"members";
@@ -80,10 +80,10 @@ struct Downgrade {
 pub enum DatabaseInfoError {
     #[error(transparent)]
     Read(#[from] RewriteError),
-    #[error("{place}: {problem}")]
+    #[error("{location}: {problem}")]
     NotARevision {
-        place: &'static str,
-        problem: RevisionError,
+        location: &'static str,
+        problem: ParseRevisionError,
     },
     #[error("the alarm bucket contains an entry that etcd cannot decode")]
     Alarm,
@@ -93,9 +93,9 @@ pub enum DatabaseInfoError {
 pub fn read_database_info(
     rewrite: &BoltRewrite<'_, '_>,
 ) -> Result<DatabaseInfo, DatabaseInfoError> {
-    let revision = |place, key: &[u8]| match RecordKey::parse(key) {
+    let revision = |location, key: &[u8]| match RevisionKey::parse(key) {
         Ok(key) => Ok(key.revision.main),
-        Err(problem) => Err(DatabaseInfoError::NotARevision { place, problem }),
+        Err(problem) => Err(DatabaseInfoError::NotARevision { location, problem }),
     };
     let text = |entries: &BucketEntries, key: &[u8]| {
         let value = entries.get(key)?;
@@ -146,7 +146,7 @@ pub fn read_database_info(
 
 /// The changes to make for a new cluster.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterChanges {
+pub struct NewClusterOptions {
     /// The new members. Setting them also resets the raft index and term to match a WAL that only
     /// adds these members.
     pub members: Option<Vec<MemberIdentity>>,
@@ -163,7 +163,7 @@ pub struct ClusterChanges {
 /// `server/etcdserver/api/v3rpc/quota.go`).
 pub fn apply_cluster_changes(
     rewrite: &mut BoltRewrite<'_, '_>,
-    changes: &ClusterChanges,
+    changes: &NewClusterOptions,
 ) -> Result<(), RewriteError> {
     let mut meta = rewrite.read(META_BUCKET)?;
     if let Some(members) = &changes.members {

@@ -19,10 +19,10 @@ pub trait ReadAt {
 
 impl ReadAt for [u8] {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        let wanted = usize::try_from(offset)
+        let bytes = usize::try_from(offset)
             .ok()
             .and_then(|start| self.get(start..start.checked_add(buf.len())?));
-        buf.copy_from_slice(wanted.ok_or(io::ErrorKind::UnexpectedEof)?);
+        buf.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
@@ -53,22 +53,22 @@ impl ReadAt for std::fs::File {
 
 /// A prefix of another source, such as a snapshot without its trailer.
 #[derive(Clone, Copy)]
-pub struct FilePrefix<'a> {
-    whole: &'a dyn ReadAt,
+pub struct LengthLimitedFile<'a> {
+    inner: &'a dyn ReadAt,
     size_bytes: u64,
 }
 
-impl<'a> FilePrefix<'a> {
-    /// Limits `whole` to its first `size_bytes`.
-    pub fn new(whole: &'a dyn ReadAt, size_bytes: u64) -> Self {
-        FilePrefix { whole, size_bytes }
+impl<'a> LengthLimitedFile<'a> {
+    /// Limits `inner` to its first `size_bytes`.
+    pub fn new(inner: &'a dyn ReadAt, size_bytes: u64) -> Self {
+        LengthLimitedFile { inner, size_bytes }
     }
 }
 
-impl ReadAt for FilePrefix<'_> {
+impl ReadAt for LengthLimitedFile<'_> {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         match offset.checked_add(buf.len() as u64) {
-            Some(end) if end <= self.size_bytes => self.whole.read_exact_at(buf, offset),
+            Some(end) if end <= self.size_bytes => self.inner.read_exact_at(buf, offset),
             _ => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
@@ -128,15 +128,15 @@ impl ReadAt for ReadAhead<'_> {
                 return self.file.read_exact_at(buf, offset);
             }
             let rest = usize::try_from(self.size_bytes - offset).unwrap_or(usize::MAX);
-            let wanted = Self::AHEAD_BYTES.min(rest);
+            let len = Self::AHEAD_BYTES.min(rest);
             ahead.valid_bytes = 0;
-            let place = ahead.buf.get_mut(..wanted).unwrap_or_default();
-            if self.file.read_exact_at(place, offset).is_err() {
+            let dest = ahead.buf.get_mut(..len).unwrap_or_default();
+            if self.file.read_exact_at(dest, offset).is_err() {
                 // Retry without read-ahead, so that only the requested bytes can cause an error.
                 return self.file.read_exact_at(buf, offset);
             }
             ahead.start = offset;
-            ahead.valid_bytes = wanted;
+            ahead.valid_bytes = len;
         }
         let start = (offset - ahead.start) as usize;
         match ahead.buf.get(start..start + buf.len()) {

@@ -4,11 +4,11 @@
 //! removes it at startup. A superseded change may therefore omit its value, since etcd only counts
 //! it.
 
-use crate::bolt::{BoltFile, BoltRewrite, BucketAppender, CompletedPages, RewriteError};
+use crate::bolt::{BoltFile, BoltRewrite, BucketAppender, PagesToWrite, RewriteError};
 use crate::keyspace::KeyspaceError;
-use crate::mvcc::buckets::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
-use crate::mvcc::{RecordKey, Revision, decode_record, for_each_record};
-use crate::wire;
+use crate::mvcc::bucket_names::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
+use crate::mvcc::{Revision, RevisionKey, decode_record, for_each_record};
+use crate::protobuf_wire;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -23,8 +23,8 @@ pub fn roll_back_to<'b, 'f>(
     ended_lease_ttl_s: i64,
 ) -> Result<(), KeyspaceError> {
     let (mut last, mut leases) = (0, BTreeMap::new());
-    let go_on = &mut |_| ControlFlow::Continue(());
-    for_each_record(bolt, revision, go_on, |key, _, value| {
+    let no_progress = &mut |_| ControlFlow::Continue(());
+    for_each_record(bolt, revision, no_progress, |key, _, value| {
         last = key.revision.main;
         leases.insert(decode_record(&key, value)?.lease, ended_lease_ttl_s);
         Ok::<_, KeyspaceError>(())
@@ -32,19 +32,19 @@ pub fn roll_back_to<'b, 'f>(
     leases.remove(&0);
     let end = Revision::first_of(revision.saturating_add(1));
     let records = rewrite.truncate_and_append(KEY_BUCKET, &end.to_key())?;
-    Ok(RollForward { records, last }.finish(revision, &leases)?)
+    Ok(RollForwardWriter { records, last }.finish(revision, &leases)?)
 }
 
 /// Appends later changes to a database.
-pub struct RollForward<'r, 'b, 'f> {
+pub struct RollForwardWriter<'r, 'b, 'f> {
     records: BucketAppender<'r, 'b, 'f>,
     last: i64,
 }
 
-impl<'r, 'b, 'f> RollForward<'r, 'b, 'f> {
+impl<'r, 'b, 'f> RollForwardWriter<'r, 'b, 'f> {
     /// Starts appending after the last record.
     pub fn new(rewrite: &'r mut BoltRewrite<'b, 'f>) -> Result<Self, RewriteError> {
-        Ok(RollForward {
+        Ok(RollForwardWriter {
             records: rewrite.start_append(KEY_BUCKET)?,
             last: 0,
         })
@@ -54,9 +54,9 @@ impl<'r, 'b, 'f> RollForward<'r, 'b, 'f> {
     /// write now.
     pub fn push(
         &mut self,
-        key: RecordKey,
+        key: RevisionKey,
         stored: &[u8],
-    ) -> Result<Option<CompletedPages>, RewriteError> {
+    ) -> Result<Option<PagesToWrite>, RewriteError> {
         self.records.push(&key.to_bytes(), stored)?;
         self.last = key.revision.main;
         Ok(self.records.take_completed_pages())
@@ -77,7 +77,8 @@ impl<'r, 'b, 'f> RollForward<'r, 'b, 'f> {
         let rewrite = self.records.finish()?;
         let mut known = rewrite.read(LEASE_BUCKET)?;
         for (id, ttl_s) in leases {
-            let lease = || wire::write_varint_fields(&[id.cast_unsigned(), ttl_s.cast_unsigned()]);
+            let lease =
+                || protobuf_wire::write_varint_fields(&[id.cast_unsigned(), ttl_s.cast_unsigned()]);
             known.entry(id.to_be_bytes().into()).or_insert_with(lease);
         }
         rewrite.replace(LEASE_BUCKET, known)?;

@@ -29,7 +29,7 @@ const MAX_LIST_RESTARTS: usize = 100;
 type Metadata = PartialObjectMeta<DynamicObject>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum DeleteError {
+pub enum BulkDeleteError {
     #[error("cannot list {kind}: {}", api_error_message(error))]
     List {
         kind: String,
@@ -100,7 +100,7 @@ pub struct DeletionCandidates {
 struct Page {
     items: Vec<Metadata>,
     /// The continue token.
-    more: Option<String>,
+    continue_token: Option<String>,
     revision: Option<u64>,
 }
 
@@ -116,7 +116,7 @@ impl DeletionCandidates {
     async fn count(
         client: &Client,
         deletion: DeletableResource,
-    ) -> Result<Option<Self>, DeleteError> {
+    ) -> Result<Option<Self>, BulkDeleteError> {
         let kind = deletion.kind();
         let group = match discovery::group(client, deletion.group).await {
             Err(kube::Error::Discovery(_)) => return Ok(None),
@@ -127,41 +127,41 @@ impl DeletionCandidates {
         let resource = resources.into_iter().map(|(resource, _)| resource);
         let Some(resource) = resource
             .into_iter()
-            .find(|one| one.plural == deletion.plural)
+            .find(|item| item.plural == deletion.plural)
         else {
             return Ok(None);
         };
-        let mut flood = DeletionCandidates {
+        let mut candidates = DeletionCandidates {
             deletion,
             resource,
             objects: 0,
             held: 0,
             revision: None,
         };
-        let mut lists = 0;
+        let mut restarts = 0;
         'list: loop {
-            (flood.objects, flood.held) = (0, 0);
+            (candidates.objects, candidates.held) = (0, 0);
             let mut next = None;
             loop {
                 let Page {
                     items: page,
-                    more,
+                    continue_token,
                     revision,
-                } = match flood.fetch_page(client, next).await {
-                    Err(error) if is_list_expired(&error) && lists < MAX_LIST_RESTARTS => {
-                        lists += 1;
+                } = match candidates.fetch_page(client, next).await {
+                    Err(error) if is_list_expired(&error) && restarts < MAX_LIST_RESTARTS => {
+                        restarts += 1;
                         continue 'list;
                     }
                     page => page.map_err(|error| list_error(&kind, error))?,
                 };
-                let held = page.iter().filter(|one| has_finalizers(one)).count() as u64;
-                flood.revision = revision;
-                flood.held += held;
-                flood.objects += page.len() as u64 - held;
-                if more.is_none() {
-                    return Ok(Some(flood));
+                let held = page.iter().filter(|item| has_finalizers(item)).count() as u64;
+                candidates.revision = revision;
+                candidates.held += held;
+                candidates.objects += page.len() as u64 - held;
+                if continue_token.is_none() {
+                    return Ok(Some(candidates));
                 }
-                next = more;
+                next = continue_token;
             }
         }
     }
@@ -174,11 +174,11 @@ impl DeletionCandidates {
     async fn fetch_page(&self, client: &Client, next: Option<String>) -> Result<Page, kube::Error> {
         let mut params = ListParams::default().limit(PAGE_SIZE);
         params.continue_token = next;
-        let mut tries = 1;
+        let mut attempts = 1;
         let list = loop {
             match self.cluster_wide_api(client).list_metadata(&params).await {
-                Err(error) if is_transient(&error) && tries < MAX_ATTEMPTS => {
-                    tries += 1;
+                Err(error) if is_transient(&error) && attempts < MAX_ATTEMPTS => {
+                    attempts += 1;
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 list => break list?,
@@ -186,7 +186,7 @@ impl DeletionCandidates {
         };
         Ok(Page {
             items: list.items,
-            more: list.metadata.continue_.filter(|token| !token.is_empty()),
+            continue_token: list.metadata.continue_.filter(|token| !token.is_empty()),
             revision: list
                 .metadata
                 .resource_version
@@ -195,8 +195,8 @@ impl DeletionCandidates {
     }
 
     /// Returns whether an object was written after the count, so the backup may not contain it.
-    fn is_newer(&self, one: &Metadata) -> bool {
-        let written = one
+    fn is_newer(&self, object: &Metadata) -> bool {
+        let written = object
             .resource_version()
             .and_then(|text| text.parse::<u64>().ok());
         written
@@ -204,16 +204,16 @@ impl DeletionCandidates {
             .is_some_and(|(written, counted)| written > counted)
     }
 
-    async fn delete_one(&self, client: &Client, one: &Metadata) -> Result<(), kube::Error> {
-        let api = match one.namespace() {
+    async fn delete_one(&self, client: &Client, object: &Metadata) -> Result<(), kube::Error> {
+        let api = match object.namespace() {
             Some(namespace) => Api::namespaced_with(client.clone(), &namespace, &self.resource),
             None => self.cluster_wide_api(client),
         };
         let params = DeleteParams::background().preconditions(Preconditions {
-            uid: one.uid(),
-            resource_version: one.resource_version(),
+            uid: object.uid(),
+            resource_version: object.resource_version(),
         });
-        match api.delete(&one.name_any(), &params).await {
+        match api.delete(&object.name_any(), &params).await {
             // Already deleted.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             deleted => deleted.map(|_| ()),
@@ -224,39 +224,41 @@ impl DeletionCandidates {
         &self,
         client: &Client,
         sink: &dyn Fn(BulkDeleteEvent),
-    ) -> Result<BulkDeleteOutcome, DeleteError> {
+    ) -> Result<BulkDeleteOutcome, BulkDeleteError> {
         let kind = self.deletion.kind();
         let mut outcome = BulkDeleteOutcome::default();
-        let mut told = Instant::now();
-        let (mut next, mut lists, mut passes) = (None, 0, 1);
+        let mut last_report = Instant::now();
+        let (mut next, mut restarts, mut passes) = (None, 0, 1);
         loop {
             let Page {
-                items: page, more, ..
+                items: page,
+                continue_token,
+                ..
             } = match self.fetch_page(client, next.take()).await {
-                Err(error) if is_list_expired(&error) && lists < MAX_LIST_RESTARTS => {
-                    lists += 1;
+                Err(error) if is_list_expired(&error) && restarts < MAX_LIST_RESTARTS => {
+                    restarts += 1;
                     continue;
                 }
                 page => page.map_err(|error| list_error(&kind, error))?,
             };
             let (newer, page): (Vec<_>, Vec<_>) = page
                 .into_iter()
-                .filter(|one| !has_finalizers(one))
-                .partition(|one| self.is_newer(one));
+                .filter(|object| !has_finalizers(object))
+                .partition(|object| self.is_newer(object));
             outcome.has_newer |= !newer.is_empty();
             let before = outcome.deleted;
             let mut deletions = stream::iter(&page)
-                .map(async |one| (one, self.delete_one(client, one).await))
+                .map(async |object| (object, self.delete_one(client, object).await))
                 .buffer_unordered(MAX_CONCURRENT_DELETES);
-            while let Some((one, deleted)) = deletions.next().await {
+            while let Some((object, deleted)) = deletions.next().await {
                 match deleted {
                     Ok(()) => outcome.deleted += 1,
                     Err(error) => {
-                        outcome.record_failure(&one.name_any(), &api_error_message(&error))
+                        outcome.record_failure(&object.name_any(), &api_error_message(&error))
                     }
                 }
-                if told.elapsed() >= REPORT_INTERVAL {
-                    told = Instant::now();
+                if last_report.elapsed() >= REPORT_INTERVAL {
+                    last_report = Instant::now();
                     sink(BulkDeleteEvent::Progress {
                         kind: kind.clone(),
                         deleted: outcome.deleted,
@@ -266,13 +268,13 @@ impl DeletionCandidates {
             }
             // If every deletion on a page fails, the rest would fail too.
             if !page.is_empty() && outcome.deleted == before && passes == 1 {
-                return Err(DeleteError::Delete {
+                return Err(BulkDeleteError::Delete {
                     kind,
                     deleted: outcome.deleted,
                     reasons: outcome.reasons(),
                 });
             }
-            next = more;
+            next = continue_token;
             if next.is_none() {
                 if outcome.failed.is_empty() || passes >= MAX_ATTEMPTS {
                     return Ok(outcome);
@@ -308,8 +310,8 @@ impl BulkDeleteOutcome {
     }
 }
 
-fn has_finalizers(one: &Metadata) -> bool {
-    !one.finalizers().is_empty()
+fn has_finalizers(object: &Metadata) -> bool {
+    !object.finalizers().is_empty()
 }
 
 /// Returns whether the list must restart because its revision was compacted.
@@ -324,41 +326,41 @@ fn is_transient(error: &kube::Error) -> bool {
     }
 }
 
-fn list_error(kind: &str, error: kube::Error) -> DeleteError {
-    DeleteError::List {
+fn list_error(kind: &str, error: kube::Error) -> BulkDeleteError {
+    BulkDeleteError::List {
         kind: kind.into(),
         error: Box::new(error),
     }
 }
 
-/// Counts the objects of each `wanted` resource type that the cluster serves.
+/// Counts the objects of each type in `resources` that the cluster serves.
 pub async fn count(
     client: &Client,
-    wanted: &[DeletableResource],
+    resources: &[DeletableResource],
     sink: &dyn Fn(BulkDeleteEvent),
-) -> Result<Vec<DeletionCandidates>, DeleteError> {
-    let mut floods = Vec::new();
-    for deletion in wanted {
+) -> Result<Vec<DeletionCandidates>, BulkDeleteError> {
+    let mut counted = Vec::new();
+    for deletion in resources {
         sink(BulkDeleteEvent::Counting(deletion.kind()));
         match DeletionCandidates::count(client, *deletion).await? {
-            Some(flood) => floods.push(flood),
+            Some(candidates) => counted.push(candidates),
             None => sink(BulkDeleteEvent::NoSuchKind(deletion.kind())),
         }
     }
-    Ok(floods)
+    Ok(counted)
 }
 
 /// Deletes the counted objects, and returns the errors of the kinds that failed. The caller must
 /// take a backup between [`count`] and this call.
 pub async fn delete(
     client: &Client,
-    floods: &[DeletionCandidates],
+    counted: &[DeletionCandidates],
     sink: &dyn Fn(BulkDeleteEvent),
-) -> Vec<DeleteError> {
+) -> Vec<BulkDeleteError> {
     let mut errors = Vec::new();
-    for flood in floods {
-        let kind = flood.deletion.kind();
-        match flood.delete(client, sink).await {
+    for candidates in counted {
+        let kind = candidates.deletion.kind();
+        match candidates.delete(client, sink).await {
             Ok(outcome) => {
                 sink(BulkDeleteEvent::Deleted {
                     kind: kind.clone(),

@@ -27,7 +27,7 @@ fn lines(refusals: &[ReclaimRefusal]) -> String {
 
 macro_rules! problem {
     ($($text:tt)*) => {
-        recovery::RecoveryError::InTheWay(format!($($text)*))
+        recovery::RecoveryError::Blocked(format!($($text)*))
     };
 }
 

@@ -2,11 +2,11 @@
 
 use super::error::{Result, SpaceError};
 use crate::error::bail;
+use crate::local_etcd::LocalEtcdSettings;
 use crate::plan::{
-    AbsenceReason, ClusterSpace, EtcdAlarm, MemberAvailability, MemberSpace, MemberSpaceStatus,
-    ReclaimRefusal,
+    ClusterSpaceUsage, EtcdAlarm, InspectedMember, MemberAvailability, MemberDbStatus,
+    MemberUnavailableReason, ReclaimRefusal,
 };
-use crate::target::SpaceTarget;
 use etcd_client::{
     AlarmKind, MemberClient, MemberError, MemberListEntry, MemberMetrics, MemberStatus,
 };
@@ -26,28 +26,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The key under which OpenShift stores its etcd configuration.
 const OPENSHIFT_ETCD_KEY: &str = "/kubernetes.io/operator.openshift.io/etcds/cluster";
 
-/// Inspects all members, leaving `ClusterSpace::live` unset. Fails if the local member does not respond.
-pub async fn inspect_cluster(place: &SpaceTarget) -> Result<ClusterSpace> {
+/// Inspects all members, leaving `ClusterSpaceUsage::live` unset. Fails if the local member does
+/// not respond.
+pub async fn inspect_cluster(settings: &LocalEtcdSettings) -> Result<ClusterSpaceUsage> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     loop {
-        let facts = inspect_once(place).await;
-        let facts = facts.map_err(|error| explain_restart(place, error))?;
+        let cluster = inspect_once(settings).await;
+        let cluster = cluster.map_err(|error| explain_restart(settings, error))?;
         // Retry, because one slow read does not mean that quorum is lost.
-        if facts.revision.is_some() || Instant::now() >= deadline {
-            return Ok(facts);
+        if cluster.revision.is_some() || Instant::now() >= deadline {
+            return Ok(cluster);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Turns a connection error into a refusal if the platform is restarting the local member.
-fn explain_restart(place: &SpaceTarget, error: SpaceError) -> SpaceError {
+fn explain_restart(settings: &LocalEtcdSettings, error: SpaceError) -> SpaceError {
     if let SpaceError::Failed(failure) = &error
         && let RecoveryError::Member(down) = &**failure
         && down.is_refused_connection()
     {
-        let member = place.run.connection.endpoint.clone();
-        let refusal = ReclaimRefusal::member_down(place.platform, true, member, down.to_string());
+        let member = settings.run.connection.endpoint.clone();
+        let refusal =
+            ReclaimRefusal::member_down(settings.platform, true, member, down.to_string());
         if refusal.is_restart() {
             return SpaceError::Refused(vec![refusal]);
         }
@@ -55,38 +57,38 @@ fn explain_restart(place: &SpaceTarget, error: SpaceError) -> SpaceError {
     error
 }
 
-async fn inspect_once(place: &SpaceTarget) -> Result<ClusterSpace> {
+async fn inspect_once(settings: &LocalEtcdSettings) -> Result<ClusterSpaceUsage> {
     // Metrics are almost the only thing that a member serves during defragmentation.
-    let metrics = place.local_metrics().await;
+    let metrics = settings.local_metrics().await;
     if metrics.is_defragmenting == Some(true) {
-        return Err(SpaceError::Refused(vec![ReclaimRefusal::Defragments {
-            member: place.run.connection.endpoint.clone(),
+        return Err(SpaceError::Refused(vec![ReclaimRefusal::Defragmenting {
+            member: settings.run.connection.endpoint.clone(),
         }]));
     }
-    let own = MemberClient::connect(&place.run.connection).await?;
-    let status = own.status().await?;
-    let peers = own.members().await?;
-    let mut revision = own.linearizable_revision().await?;
+    let client = MemberClient::connect(&settings.run.connection).await?;
+    let status = client.status().await?;
+    let peers = client.members().await?;
+    let mut revision = client.linearizable_revision().await?;
     let alarms = match revision {
-        Some(_) => own.alarms().await?,
+        Some(_) => client.alarms().await?,
         None => Vec::new(),
     };
     let defragments_itself =
-        place.platform == Platform::OpenShift && !is_openshift_defrag_disabled(&own).await;
+        settings.platform == Platform::OpenShift && !is_openshift_defrag_disabled(&client).await;
     if peers.len() > MAX_MEMBERS {
         bail!(
             "{} reports too many members ({}); check that it is an etcd endpoint",
-            own.endpoint(),
+            client.endpoint(),
             peers.len()
         );
     }
-    let mut looks = JoinSet::new();
+    let mut probes = JoinSet::new();
     for peer in peers {
         let is_here = peer.id == status.member_id;
-        let (place, local) = (place.clone(), metrics.clone());
-        looks.spawn(async move {
-            let state = probe_member(&place, &peer, is_here, revision, &local).await;
-            MemberSpace {
+        let (settings, local) = (settings.clone(), metrics.clone());
+        probes.spawn(async move {
+            let state = probe_member(&settings, &peer, is_here, revision, &local).await;
+            InspectedMember {
                 id: peer.id,
                 name: one_line(&peer.name),
                 is_here,
@@ -94,25 +96,25 @@ async fn inspect_once(place: &SpaceTarget) -> Result<ClusterSpace> {
             }
         });
     }
-    let mut members = looks.join_all().await;
+    let mut members = probes.join_all().await;
     members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
-    let free_disk_bytes = free_disk_bytes(place);
+    let free_disk_bytes = free_disk_bytes(settings);
     let local_quota = status.quota_bytes.or(metrics.quota_bytes);
     for member in &mut members {
-        if let MemberAvailability::Serves(serving) = &mut member.state {
-            let known = serving.quota_bytes.or(place.quota_bytes);
-            serving.quota_bytes = known.or(local_quota);
-            serving.is_quota_assumed = known.is_none() && local_quota.is_some();
-            serving.free_disk_bytes = free_disk_bytes.filter(|_| member.is_here);
+        if let MemberAvailability::Serves(db_status) = &mut member.state {
+            let known = db_status.quota_bytes.or(settings.quota_bytes);
+            db_status.quota_bytes = known.or(local_quota);
+            db_status.is_quota_assumed = known.is_none() && local_quota.is_some();
+            db_status.free_disk_bytes = free_disk_bytes.filter(|_| member.is_here);
         }
     }
     // During an election, the leader (which must be defragmented last) is unknown.
     if !members.iter().any(may_be_leader) {
         revision = None;
     }
-    Ok(ClusterSpace {
+    Ok(ClusterSpaceUsage {
         cluster_id: status.cluster_id,
-        platform: place.platform,
+        platform: settings.platform,
         defragments_itself,
         revision,
         alarms: alarms
@@ -132,37 +134,37 @@ async fn inspect_once(place: &SpaceTarget) -> Result<ClusterSpace> {
 }
 
 /// Returns whether a member is the leader, or is unreachable and so might be.
-fn may_be_leader(member: &MemberSpace) -> bool {
+fn may_be_leader(member: &InspectedMember) -> bool {
     match &member.state {
-        MemberAvailability::Serves(serving) => serving.is_leader,
+        MemberAvailability::Serves(status) => status.is_leader,
         MemberAvailability::Away { .. } => true,
     }
 }
 
 /// Probes a member. `local` holds the metrics of the local member.
 async fn probe_member(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     peer: &MemberListEntry,
     is_here: bool,
     revision: Option<i64>,
     local: &MemberMetrics,
 ) -> MemberAvailability {
     let endpoints = if is_here {
-        std::slice::from_ref(&place.run.connection.endpoint)
+        std::slice::from_ref(&settings.run.connection.endpoint)
     } else {
         peer.client_urls.as_slice()
     };
     // A member that has never started has no client URLs.
-    let mut away = MemberUnavailable {
+    let mut unavailable = MemberUnavailable {
         problem: "it has not advertised any client URLs".into(),
-        absence: AbsenceReason::Down,
+        absence: MemberUnavailableReason::Down,
     };
     for endpoint in endpoints {
-        match fetch_member_status(place, peer, is_here, endpoint, revision).await {
-            Ok(serving) => return MemberAvailability::Serves(serving),
+        match fetch_member_status(settings, peer, is_here, endpoint, revision).await {
+            Ok(status) => return MemberAvailability::Serves(status),
             // Keep this result: the member's other URLs may just be unreachable from here.
-            Err(_) if away.absence == AbsenceReason::Defragments => {}
-            Err(found) => away = found,
+            Err(_) if unavailable.absence == MemberUnavailableReason::Defragmenting => {}
+            Err(failure) => unavailable = failure,
         }
     }
     let is_local = |url: &String| {
@@ -175,9 +177,9 @@ async fn probe_member(
     let urls = &peer.client_urls;
     let is_loopback_only = !urls.is_empty() && urls.iter().all(is_local);
     if !is_here && is_loopback_only && !peer.peer_urls.iter().all(is_local) {
-        away = classify_loopback_only(peer, local, away.problem);
+        unavailable = classify_loopback_only(peer, local, unavailable.problem);
     }
-    let MemberUnavailable { problem, absence } = away;
+    let MemberUnavailable { problem, absence } = unavailable;
     MemberAvailability::Away { problem, absence }
 }
 
@@ -191,12 +193,12 @@ fn classify_loopback_only(
     if local.member_id.is_none() || peer.learner {
         MemberUnavailable {
             problem,
-            absence: AbsenceReason::Elsewhere,
+            absence: MemberUnavailableReason::Unroutable,
         }
     } else if local.connected_peers.contains(&peer.id) {
         MemberUnavailable {
             problem: "it only accepts client connections from its own node".into(),
-            absence: AbsenceReason::LoopbackOnly,
+            absence: MemberUnavailableReason::LoopbackOnly,
         }
     } else {
         "the local member has no peer connection to it".into()
@@ -205,14 +207,14 @@ fn classify_loopback_only(
 
 struct MemberUnavailable {
     problem: String,
-    absence: AbsenceReason,
+    absence: MemberUnavailableReason,
 }
 
 impl From<&str> for MemberUnavailable {
     fn from(problem: &str) -> Self {
         MemberUnavailable {
             problem: problem.into(),
-            absence: AbsenceReason::Silent,
+            absence: MemberUnavailableReason::Unresponsive,
         }
     }
 }
@@ -222,9 +224,9 @@ impl From<MemberError> for MemberUnavailable {
         MemberUnavailable {
             problem: error.to_string(),
             absence: if error.is_refused_connection() {
-                AbsenceReason::Down
+                MemberUnavailableReason::Down
             } else {
-                AbsenceReason::Silent
+                MemberUnavailableReason::Unresponsive
             },
         }
     }
@@ -232,22 +234,22 @@ impl From<MemberError> for MemberUnavailable {
 
 /// Fetches a member's status. `revision` is the cluster's, or `None` without a quorum.
 async fn fetch_member_status(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     peer: &MemberListEntry,
     is_here: bool,
     endpoint: &str,
     revision: Option<i64>,
-) -> Result<MemberSpaceStatus, MemberUnavailable> {
-    let metrics = || place.metrics(peer.id, is_here, endpoint);
+) -> Result<MemberDbStatus, MemberUnavailable> {
+    let metrics = || settings.metrics(peer.id, is_here, endpoint);
     // Check metrics first: almost nothing else responds during defragmentation.
     let before = metrics().await;
     if before.is_defragmenting == Some(true) {
         return Err(MemberUnavailable {
             problem: "it is being defragmented".into(),
-            absence: AbsenceReason::Defragments,
+            absence: MemberUnavailableReason::Defragmenting,
         });
     }
-    let client = MemberClient::connect(&place.connection_to(endpoint)).await?;
+    let client = MemberClient::connect(&settings.connection_to(endpoint)).await?;
     let has_quorum = revision.is_some();
     let revision = revision.unwrap_or_default();
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
@@ -261,7 +263,7 @@ async fn fetch_member_status(
     if status.member_id != peer.id {
         return Err(MemberUnavailable {
             problem: format!("a different member is responding at {endpoint}"),
-            absence: AbsenceReason::Elsewhere,
+            absence: MemberUnavailableReason::Unroutable,
         });
     }
     // Metrics can miss a defragmentation: when one ends, it hides another that was queued behind
@@ -282,7 +284,7 @@ async fn fetch_member_status(
         open_snapshots,
         ..
     } = metrics().await;
-    Ok(MemberSpaceStatus {
+    Ok(MemberDbStatus {
         endpoint: client.endpoint().into(),
         version: status.version,
         size_bytes: status.db_bytes,
@@ -298,14 +300,14 @@ async fn fetch_member_status(
     })
 }
 
-fn free_disk_bytes(place: &SpaceTarget) -> Option<u64> {
-    let stat = rustix::fs::statvfs(place.run.data_dir.as_ref()?).ok()?;
+fn free_disk_bytes(settings: &LocalEtcdSettings) -> Option<u64> {
+    let stat = rustix::fs::statvfs(settings.run.data_dir.as_ref()?).ok()?;
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 /// Returns whether an administrator has disabled OpenShift's defragmentation controller.
-async fn is_openshift_defrag_disabled(own: &MemberClient) -> bool {
-    let stored = own
+async fn is_openshift_defrag_disabled(client: &MemberClient) -> bool {
+    let stored = client
         .get_serializable(OPENSHIFT_ETCD_KEY)
         .await
         .ok()

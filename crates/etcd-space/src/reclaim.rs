@@ -1,21 +1,21 @@
 //! Runs the steps that free space in etcd.
 
 use super::error::{Result, SpaceError};
-use super::wait::{inspect_when_ready, is_interrupted_by_restart};
+use super::wait_until_ready::{inspect_when_ready, is_interrupted_by_restart};
+use crate::defrag_member::{DefragOutcome, defragment_member, move_leader};
 use crate::error::{bail, problem};
-use crate::member_ops::{DefragOutcome, defragment_member, move_leader};
+use crate::local_etcd::LocalEtcdSettings;
 use crate::plan::{
-    ClusterSpace, LiveDataSize, PauseEstimate, ReclaimLimits, ReclaimProgress, ReclaimRefusal,
-    ReclaimStep, caveats, refusals, remaining_steps,
+    ClusterSpaceUsage, DefragPauseEstimate, DefragSafetyLimits, LiveDataSize, ReclaimProgress,
+    ReclaimRefusal, ReclaimStep, caveats, refusals, remaining_steps,
 };
 use crate::safety_backup::{
     current_live_data, ensure_backup, measure_live_data_with_timeout, wait_and_lock_backups,
 };
-use crate::target::SpaceTarget;
 use disk::DiskWatchdog;
 use etcd_client::{AlarmKind, ConnectionConfig, MemberClient};
 use recovery::{Console, ConsoleMessage, RecoveryError, error_context};
-use repository::change_log::{ChangeLog, SyncOutcome};
+use repository::change_log::{ChangeLog, ChangeLogSyncOutcome};
 use repository::directory::{LockedRepository, Repository};
 use std::time::{Duration, Instant};
 use text::escape::size;
@@ -32,7 +32,7 @@ const MAX_RETRIES: u32 = 5;
 
 #[derive(Debug, Clone, Copy)]
 pub struct ReclaimOptions {
-    pub limits: ReclaimLimits,
+    pub limits: DefragSafetyLimits,
     /// Whether to proceed without an up-to-date backup.
     pub without_backup: bool,
     /// How long to watch for a new alarm afterward.
@@ -42,12 +42,12 @@ pub struct ReclaimOptions {
 /// Makes etcd writable again and returns its resulting space usage. After a refusal or a failed
 /// step, calling this again resumes.
 pub async fn reclaim_space(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     options: ReclaimOptions,
     console: &dyn Console,
-) -> Result<ClusterSpace> {
+) -> Result<ClusterSpaceUsage> {
     let mut run = ReclaimRun {
-        place,
+        settings,
         options,
         console,
         done: ReclaimProgress {
@@ -58,38 +58,38 @@ pub async fn reclaim_space(
         live: None,
         revision: None,
         lock: None,
-        is_begun: false,
-        moves: 0,
+        has_started: false,
+        leader_transfers: 0,
     };
     // This also waits for any defragmentation that an earlier run started.
-    let mut facts = run.inspect_when_stable().await?;
-    run.live = current_live_data(place, &run.disk, &facts, console).await;
-    facts.live = run.live;
-    run.check(&facts)?;
-    let all = remaining_steps(&facts, &run.done);
-    if !all.is_empty() {
-        run.confirm(&facts, &all)?;
+    let mut cluster = run.inspect_when_stable().await?;
+    run.live = current_live_data(settings, &run.disk, &cluster, console).await;
+    cluster.live = run.live;
+    run.check(&cluster)?;
+    let steps = remaining_steps(&cluster, &run.done);
+    if !steps.is_empty() {
+        run.confirm(&cluster, &steps)?;
     }
     let mut retries = 0;
-    while let Some(step) = run.next(&facts) {
-        if let Err(error) = run.run_step(&facts, step).await {
+    while let Some(step) = run.next(&cluster) {
+        if let Err(error) = run.run_step(&cluster, step).await {
             retries += 1;
-            if retries > MAX_RETRIES || !is_interrupted_by_restart(place, &error).await {
+            if retries > MAX_RETRIES || !is_interrupted_by_restart(settings, &error).await {
                 return Err(error);
             }
             console.report("a member restarted during this step; retrying the step");
         }
-        run.is_begun = true;
-        facts = run.inspect_when_stable().await?;
-        run.check(&facts)?;
+        run.has_started = true;
+        cluster = run.inspect_when_stable().await?;
+        run.check(&cluster)?;
     }
     run.lock = None;
-    run.verify_writable(&facts, !all.is_empty()).await?;
-    Ok(facts)
+    run.verify_writable(&cluster, !steps.is_empty()).await?;
+    Ok(cluster)
 }
 
 struct ReclaimRun<'r> {
-    place: &'r SpaceTarget,
+    settings: &'r LocalEtcdSettings,
     options: ReclaimOptions,
     console: &'r dyn Console,
     done: ReclaimProgress,
@@ -101,22 +101,22 @@ struct ReclaimRun<'r> {
     /// Blocks backups on this node and concurrent runs.
     lock: Option<LockedRepository>,
     /// Whether a step has run, which means that etcd has responded before.
-    is_begun: bool,
-    moves: u32,
+    has_started: bool,
+    leader_transfers: u32,
 }
 
 impl ReclaimRun<'_> {
-    fn refusals(&self, facts: &ClusterSpace) -> Vec<ReclaimRefusal> {
-        let is_well = facts.revision.is_some() && facts.alarms.is_empty();
-        if is_well && remaining_steps(facts, &self.done).is_empty() {
+    fn refusals(&self, cluster: &ClusterSpaceUsage) -> Vec<ReclaimRefusal> {
+        let is_healthy = cluster.revision.is_some() && cluster.alarms.is_empty();
+        if is_healthy && remaining_steps(cluster, &self.done).is_empty() {
             Vec::new()
         } else {
-            refusals(facts, &self.done, self.options.limits)
+            refusals(cluster, &self.done, self.options.limits)
         }
     }
 
-    fn check(&self, facts: &ClusterSpace) -> Result<()> {
-        match self.refusals(facts) {
+    fn check(&self, cluster: &ClusterSpaceUsage) -> Result<()> {
+        match self.refusals(cluster) {
             refusals if refusals.is_empty() => Ok(()),
             refusals => Err(SpaceError::Refused(refusals)),
         }
@@ -124,33 +124,34 @@ impl ReclaimRun<'_> {
 
     /// Inspects the cluster once transient conditions have cleared. A member needs a moment to
     /// recover from defragmentation.
-    async fn inspect_when_stable(&self) -> Result<ClusterSpace> {
-        let with_live = |facts: ClusterSpace| ClusterSpace {
+    async fn inspect_when_stable(&self) -> Result<ClusterSpaceUsage> {
+        let with_live = |cluster: ClusterSpaceUsage| ClusterSpaceUsage {
             live: self.live,
-            ..facts
+            ..cluster
         };
-        let refusals = |facts: &ClusterSpace| self.refusals(&with_live(facts.clone()));
-        let facts = inspect_when_ready(self.place, self.console, self.is_begun, refusals).await?;
-        Ok(with_live(facts))
+        let refusals = |cluster: &ClusterSpaceUsage| self.refusals(&with_live(cluster.clone()));
+        let cluster =
+            inspect_when_ready(self.settings, self.console, self.has_started, refusals).await?;
+        Ok(with_live(cluster))
     }
 
-    fn confirm(&self, facts: &ClusterSpace, all: &[ReclaimStep]) -> Result<()> {
-        let plan: Vec<_> = all
+    fn confirm(&self, cluster: &ClusterSpaceUsage, steps: &[ReclaimStep]) -> Result<()> {
+        let plan: Vec<_> = steps
             .iter()
             .enumerate()
             .map(|(index, step)| [(index + 1).to_string(), step.describe()])
             .collect();
         self.console.show(ConsoleMessage::Plan(&plan));
-        let others: Vec<_> = facts
+        let others: Vec<_> = cluster
             .responding_members()
-            .filter(|(member, serving)| {
-                let is_shrunk =
+            .filter(|(member, status)| {
+                let defragments =
                     |step: &ReclaimStep| matches!(step, ReclaimStep::Defragment { id, .. } if *id == member.id);
-                serving.free_disk_bytes.is_none() && all.iter().any(is_shrunk)
+                status.free_disk_bytes.is_none() && steps.iter().any(defragments)
             })
-            .map(|(member, serving)| {
-                let needed = size(facts.size_after_defrag(serving));
-                format!("{} needs {needed}", facts.member_name(member.id))
+            .map(|(member, status)| {
+                let needed = size(cluster.size_after_defrag(status));
+                format!("{} needs {needed}", cluster.member_name(member.id))
             })
             .collect();
         let disks = if others.is_empty() {
@@ -163,36 +164,37 @@ impl ReclaimRun<'_> {
                 others.join(", ")
             )
         };
-        let here = facts.members.iter().find(|member| member.is_here);
-        let here = here.map_or_else(String::new, |member| facts.member_name(member.id));
+        let local_name = cluster.members.iter().find(|member| member.is_here);
+        let local_name =
+            local_name.map_or_else(String::new, |member| cluster.member_name(member.id));
         let is_defragmented = |step: &ReclaimStep| matches!(step, ReclaimStep::Defragment { .. });
-        let clients = if all.iter().any(is_defragmented) {
+        let clients = if steps.iter().any(is_defragmented) {
             " Each member will be unavailable while it is being defragmented. Its clients \
                  will block unless they can fail over, and their leases may expire during the \
                  pause."
         } else {
             ""
         };
-        for caveat in caveats(facts, all) {
+        for caveat in caveats(cluster, steps) {
             self.console.print(&format!("{caveat}.\n"));
         }
-        let what =
+        let prompt =
             format!("The steps above will be applied to the running etcd cluster.{clients}{disks}");
-        self.console.confirm(&here, &what)?;
+        self.console.confirm(&local_name, &prompt)?;
         Ok(())
     }
 
     /// Returns the next step, except for the final test write, which always runs separately.
-    fn next(&self, facts: &ClusterSpace) -> Option<ReclaimStep> {
-        let mut steps = remaining_steps(facts, &self.done).into_iter();
+    fn next(&self, cluster: &ClusterSpaceUsage) -> Option<ReclaimStep> {
+        let mut steps = remaining_steps(cluster, &self.done).into_iter();
         steps.next().filter(|step| *step != ReclaimStep::TryWrite)
     }
 
-    async fn run_step(&mut self, facts: &ClusterSpace, step: ReclaimStep) -> Result<()> {
+    async fn run_step(&mut self, cluster: &ClusterSpaceUsage, step: ReclaimStep) -> Result<()> {
         match step {
             ReclaimStep::BackUp => {
-                let made = ensure_backup(self.place, &self.disk, facts, self.console).await;
-                let made = made.map_err(|error| {
+                let backup = ensure_backup(self.settings, &self.disk, cluster, self.console).await;
+                let backup = backup.map_err(|error| {
                     problem!(
                         "{error}\nTo continue without a backup, use --without-backup. \
                          Compaction keeps all current objects but permanently discards \
@@ -201,16 +203,17 @@ impl ReclaimRun<'_> {
                 })?;
                 // An outdated backup is accepted only if it lacks nothing but deletions, so it
                 // contains everything that compaction removes.
-                let reached = made.record.snapshot.reached_revision();
-                self.revision = if made.is_current {
+                let reached = backup.record.snapshot.reached_revision();
+                self.revision = if backup.is_current {
                     Some(reached)
                 } else {
-                    facts.revision.or(Some(reached))
+                    cluster.revision.or(Some(reached))
                 };
-                let live = measure_live_data_with_timeout(made.path, made.record, facts).await;
+                let live =
+                    measure_live_data_with_timeout(backup.path, backup.record, cluster).await;
                 // Assume that little is deleted from here on.
                 self.live = live.map(|live| LiveDataSize {
-                    is_current: made.is_current,
+                    is_current: backup.is_current,
                     is_limit: true,
                     ..live
                 });
@@ -219,24 +222,24 @@ impl ReclaimRun<'_> {
             }
             ReclaimStep::Compact => {
                 self.lock_backups().await?;
-                self.compact(facts).await
+                self.compact(cluster).await
             }
             ReclaimStep::MoveLeader { from, to, member } => {
                 self.console
                     .report(&format!("transferring leadership to {member}"));
-                self.move_leader(facts, from, to).await
+                self.move_leader(cluster, from, to).await
             }
             ReclaimStep::Defragment {
                 id, member, pause, ..
-            } => self.defragment(facts, (id, &member), pause).await,
+            } => self.defragment(cluster, (id, &member), pause).await,
             // The alarm returned immediately.
             ReclaimStep::ClearAlarm if self.done.is_alarm_cleared => {
                 Err(alarm_returned_error().into())
             }
             ReclaimStep::ClearAlarm => {
-                let own = self.connect_to_member(facts, None).await?;
-                for member in facts.clearable_alarms() {
-                    own.disarm_no_space_alarm(member).await?;
+                let local = self.connect_to_member(cluster, None).await?;
+                for member in cluster.clearable_alarms() {
+                    local.disarm_no_space_alarm(member).await?;
                 }
                 self.done.is_alarm_cleared = true;
                 self.console.report("cleared the NOSPACE alarm");
@@ -248,7 +251,7 @@ impl ReclaimRun<'_> {
 
     async fn lock_backups(&mut self) -> Result<()> {
         if self.lock.is_none() {
-            self.lock = wait_and_lock_backups(self.place, &self.disk, self.console).await?;
+            self.lock = wait_and_lock_backups(self.settings, &self.disk, self.console).await?;
         }
         Ok(())
     }
@@ -256,33 +259,33 @@ impl ReclaimRun<'_> {
     /// Connects to member `id`, or to the local member if `id` is `None`.
     async fn connect_to_member(
         &self,
-        facts: &ClusterSpace,
+        cluster: &ClusterSpaceUsage,
         id: Option<u64>,
     ) -> Result<MemberClient> {
         let connection = match id {
-            None => self.place.run.connection.clone(),
-            Some(id) => self.member_connection(facts, id)?,
+            None => self.settings.run.connection.clone(),
+            Some(id) => self.member_connection(cluster, id)?,
         };
         Ok(MemberClient::connect(&connection).await?)
     }
 
-    fn member_connection(&self, facts: &ClusterSpace, id: u64) -> Result<ConnectionConfig> {
-        let mut serving = facts.responding_members();
-        let found = serving.find(|(member, _)| member.id == id);
-        let (_, serving) =
-            found.ok_or_else(|| problem!("{} is no longer responding", facts.member_name(id)))?;
-        Ok(self.place.connection_to(&serving.endpoint))
+    fn member_connection(&self, cluster: &ClusterSpaceUsage, id: u64) -> Result<ConnectionConfig> {
+        let mut responding = cluster.responding_members();
+        let found = responding.find(|(member, _)| member.id == id);
+        let (_, responding) =
+            found.ok_or_else(|| problem!("{} is no longer responding", cluster.member_name(id)))?;
+        Ok(self.settings.connection_to(&responding.endpoint))
     }
 
-    async fn compact(&mut self, facts: &ClusterSpace) -> Result<()> {
-        let revision = self.revision.or(facts.revision);
+    async fn compact(&mut self, cluster: &ClusterSpaceUsage) -> Result<()> {
+        let revision = self.revision.or(cluster.revision);
         let revision =
             revision.ok_or_else(|| problem!("cannot determine the current etcd revision"))?;
         // Keep the newest change: if it is a deletion, a watch that resumes there would miss it
         // (etcd-io/etcd#17780). The exception is a change to many keys, because a bulk deletion may
         // be all that frees space.
-        let own = self.connect_to_member(facts, None).await?;
-        let revision = match own.changed_multiple_keys(revision).await {
+        let local = self.connect_to_member(cluster, None).await?;
+        let revision = match local.changed_multiple_keys(revision).await {
             Ok(true) => revision,
             _ => revision.saturating_sub(1),
         };
@@ -290,13 +293,13 @@ impl ReclaimRun<'_> {
         self.console
             .report(&format!("compacting up to revision {revision}"));
         // Each member compacts independently, and defragmenting it earlier would free nothing.
-        for (member, _) in facts.responding_members() {
-            let client = self.connect_to_member(facts, Some(member.id)).await?;
-            let what = format!("compaction failed on {}", facts.member_name(member.id));
+        for (member, _) in cluster.responding_members() {
+            let client = self.connect_to_member(cluster, Some(member.id)).await?;
+            let context = format!("compaction failed on {}", cluster.member_name(member.id));
             client
                 .compact(revision)
                 .await
-                .map_err(error_context(what))?;
+                .map_err(error_context(context))?;
         }
         self.done.is_compacted = true;
         Ok(())
@@ -304,7 +307,7 @@ impl ReclaimRun<'_> {
 
     /// Lets the local backup server log recent changes before compaction discards them.
     async fn log_changes(&self) {
-        let backups = self.place.backup_path.clone();
+        let backups = self.settings.backup_path.clone();
         let reading = move || {
             let repository = Repository::open(&backups).ok()?;
             Some(
@@ -316,36 +319,38 @@ impl ReclaimRun<'_> {
             .disk
             .run("reading the most recent changes", reading)
             .await;
-        let read = read.unwrap_or_else(|hangs| Some(SyncOutcome::Unknown(hangs.to_string())));
-        if let Some(SyncOutcome::Unknown(problem)) = read {
-            let place = if self.options.without_backup {
+        let read =
+            read.unwrap_or_else(|hang| Some(ChangeLogSyncOutcome::Unknown(hang.to_string())));
+        if let Some(ChangeLogSyncOutcome::Unknown(problem)) = read {
+            let risk = if self.options.without_backup {
                 "may be lost"
             } else {
                 "may be available only in the backup"
             };
             self.console.report(&format!(
                 "warning: cannot update the change log before compacting: {problem}. Current \
-                 data is not affected, but the history of the most recent changes {place}"
+                 data is not affected, but the history of the most recent changes {risk}"
             ));
         }
     }
 
     async fn defragment(
         &mut self,
-        facts: &ClusterSpace,
+        cluster: &ClusterSpaceUsage,
         (id, name): (u64, &str),
-        pause: PauseEstimate,
+        pause: DefragPauseEstimate,
     ) -> Result<()> {
         self.lock_backups().await?;
-        if self.wait_for_snapshot_readers(facts, (id, name)).await? {
+        if self.wait_for_snapshot_readers(cluster, (id, name)).await? {
             // The cluster may have changed during the wait, so inspect it again.
             return Ok(());
         }
-        let client = self.connect_to_member(facts, Some(id)).await?;
+        let client = self.connect_to_member(cluster, Some(id)).await?;
         let status = client.status().await?;
-        let mut looked = facts.responding_members();
-        let has_shrunk = looked.any(|(one, was)| one.id == id && status.db_bytes < was.size_bytes);
-        if has_shrunk || status.leader == id && facts.members.len() > 1 {
+        let mut responding = cluster.responding_members();
+        let has_shrunk =
+            responding.any(|(peer, before)| peer.id == id && status.db_bytes < before.size_bytes);
+        if has_shrunk || status.leader == id && cluster.members.len() > 1 {
             // Something else defragmented the member or it became the leader, so inspect again.
             return Ok(());
         }
@@ -371,16 +376,19 @@ impl ReclaimRun<'_> {
     /// Waits until no client is reading a snapshot from the member. Returns whether it had to wait.
     async fn wait_for_snapshot_readers(
         &self,
-        facts: &ClusterSpace,
+        cluster: &ClusterSpaceUsage,
         (id, name): (u64, &str),
     ) -> Result<bool> {
-        let endpoint = self.member_connection(facts, id)?.endpoint;
-        let is_here = facts.members.iter().any(|one| one.id == id && one.is_here);
+        let endpoint = self.member_connection(cluster, id)?.endpoint;
+        let is_here = cluster
+            .members
+            .iter()
+            .any(|peer| peer.id == id && peer.is_here);
         let since = Instant::now();
         let mut has_waited = false;
         loop {
             // The plan's caveats warned about members that lack this metric.
-            let metrics = self.place.metrics(id, is_here, &endpoint).await;
+            let metrics = self.settings.metrics(id, is_here, &endpoint).await;
             if metrics.open_snapshots.unwrap_or_default() == 0 {
                 return Ok(has_waited);
             }
@@ -401,25 +409,25 @@ impl ReclaimRun<'_> {
         }
     }
 
-    async fn move_leader(&mut self, facts: &ClusterSpace, from: u64, to: u64) -> Result<()> {
-        self.moves += 1;
-        if self.moves > MAX_LEADER_TRANSFERS {
+    async fn move_leader(&mut self, cluster: &ClusterSpaceUsage, from: u64, to: u64) -> Result<()> {
+        self.leader_transfers += 1;
+        if self.leader_transfers > MAX_LEADER_TRANSFERS {
             bail!(
                 "cannot defragment {}: leadership keeps returning to it after being \
                  transferred; check the other members for disk or network problems",
-                facts.member_name(from)
+                cluster.member_name(from)
             );
         }
-        let leader = self.connect_to_member(facts, Some(from)).await?;
+        let leader = self.connect_to_member(cluster, Some(from)).await?;
         move_leader(&leader, from, to).await
     }
 
     /// Performs a test write, then watches for alarms, because the client that filled etcd may do
     /// so again.
-    async fn verify_writable(&self, facts: &ClusterSpace, was_full: bool) -> Result<()> {
-        let own = self.connect_to_member(facts, None).await?;
-        if !own.accepts_writes().await? {
-            check_alarms(&own, facts).await?;
+    async fn verify_writable(&self, cluster: &ClusterSpaceUsage, was_full: bool) -> Result<()> {
+        let local = self.connect_to_member(cluster, None).await?;
+        if !local.accepts_writes().await? {
+            check_alarms(&local, cluster).await?;
             return Err(alarm_returned_error().into());
         }
         if !was_full || self.options.watch_for.is_zero() {
@@ -430,32 +438,36 @@ impl ReclaimRun<'_> {
             self.options.watch_for.as_secs()
         ));
         let end = Instant::now() + self.options.watch_for;
-        let mut told = Instant::now();
+        let mut last_report = Instant::now();
         loop {
-            let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = end.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Ok(());
             }
-            tokio::time::sleep(left.min(POLL_INTERVAL * 4)).await;
+            tokio::time::sleep(remaining.min(POLL_INTERVAL * 4)).await;
             // Reconnect, because etcd's auth token may have expired.
-            check_alarms(&self.connect_to_member(facts, None).await?, facts).await?;
-            if told.elapsed() >= REPORT_INTERVAL {
-                told = Instant::now();
-                self.console
-                    .report(&format!("no new alarms, {}s remaining", left.as_secs()));
+            check_alarms(&self.connect_to_member(cluster, None).await?, cluster).await?;
+            if last_report.elapsed() >= REPORT_INTERVAL {
+                last_report = Instant::now();
+                self.console.report(&format!(
+                    "no new alarms, {}s remaining",
+                    remaining.as_secs()
+                ));
             }
         }
     }
 }
 
 /// Fails if etcd has raised an alarm again.
-async fn check_alarms(own: &MemberClient, facts: &ClusterSpace) -> Result<()> {
-    let alarms = own.alarms().await?;
+async fn check_alarms(local: &MemberClient, cluster: &ClusterSpaceUsage) -> Result<()> {
+    let alarms = local.alarms().await?;
     let Some(alarm) = alarms.first() else {
         return Ok(());
     };
-    let member = facts.member_name(alarm.member_id);
-    let is_elsewhere = facts.loopback_only().any(|one| one.id == alarm.member_id);
+    let member = cluster.member_name(alarm.member_id);
+    let is_elsewhere = cluster
+        .loopback_only()
+        .any(|peer| peer.id == alarm.member_id);
     let refusal = match alarm.kind {
         AlarmKind::NoSpace if is_elsewhere => ReclaimRefusal::AlarmElsewhere { member },
         AlarmKind::NoSpace => return Err(alarm_returned_error().into()),

@@ -1,12 +1,12 @@
 //! Takes a backup before anything is removed from etcd, and measures the live data in it.
 
 use super::error::{Result, SpaceError};
-use super::wait::inspect_when_ready;
+use super::wait_until_ready::inspect_when_ready;
 use crate::error::{bail, problem};
+use crate::local_etcd::LocalEtcdSettings;
 use crate::plan::{
-    ClusterSpace, LiveDataSize, ReclaimLimits, ReclaimProgress, ReclaimRefusal, refusals,
+    ClusterSpaceUsage, DefragSafetyLimits, LiveDataSize, ReclaimProgress, ReclaimRefusal, refusals,
 };
-use crate::target::SpaceTarget;
 use backup::{BackupRunError, BackupRunner};
 use disk::{DiskWatchdog, run_without_runtime};
 use etcd_client::MemberClient;
@@ -39,65 +39,65 @@ fn find_newest_verified(backups: &Path) -> Option<(PathBuf, BackupMetadata)> {
     let entries = repository.local_entries().ok()?;
     entries.iter().find_map(|entry| {
         let record = entry.metadata()?;
-        let is_proven = record.verified.contains(&Level::Content);
-        is_proven.then(|| (backups.join(&entry.name), record.clone()))
+        let is_verified = record.verified.contains(&Level::Content);
+        is_verified.then(|| (backups.join(&entry.name), record.clone()))
     })
 }
 
-fn is_same_cluster(record: &BackupMetadata, facts: &ClusterSpace) -> bool {
-    record.member.cluster_id == format!("{:x}", facts.cluster_id)
+fn is_same_cluster(record: &BackupMetadata, cluster: &ClusterSpaceUsage) -> bool {
+    record.member.cluster_id == format!("{:x}", cluster.cluster_id)
 }
 
 /// Returns the directory and metadata of the newest verified backup. Returns `None` if it belongs
 /// to another cluster or the disk hangs.
 #[must_use]
 pub fn newest_cluster_backup(
-    place: &SpaceTarget,
-    facts: &ClusterSpace,
+    settings: &LocalEtcdSettings,
+    cluster: &ClusterSpaceUsage,
 ) -> Option<(PathBuf, BackupMetadata)> {
-    let backups = place.backup_path.clone();
+    let backups = settings.backup_path.clone();
     let found = run_without_runtime(FIND_BACKUP_ACTIVITY, move || find_newest_verified(&backups));
     found
         .ok()?
-        .filter(|(_, record)| is_same_cluster(record, facts))
+        .filter(|(_, record)| is_same_cluster(record, cluster))
 }
 
 /// Measures the live data if the newest verified backup is up to date.
 pub(super) async fn current_live_data(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     disk: &DiskWatchdog,
-    facts: &ClusterSpace,
+    cluster: &ClusterSpaceUsage,
     console: &dyn Console,
 ) -> Option<LiveDataSize> {
-    let backups = place.backup_path.clone();
+    let backups = settings.backup_path.clone();
     let found = disk
         .run(FIND_BACKUP_ACTIVITY, move || find_newest_verified(&backups))
         .await;
-    let found = found.inspect_err(|hangs| console.report(&hangs.to_string()));
+    let found = found.inspect_err(|hang| console.report(&hang.to_string()));
     let (path, record) = found
         .ok()?
-        .filter(|(_, record)| is_same_cluster(record, facts))?;
-    if !is_current(&record, facts) {
+        .filter(|(_, record)| is_same_cluster(record, cluster))?;
+    if !is_current(&record, cluster) {
         return None;
     }
     console.report("reading the most recent backup");
-    measure_live_data_with_timeout(path, record, facts).await
+    measure_live_data_with_timeout(path, record, cluster).await
 }
 
 /// Measures the live data in a backup, or returns `None` if it cannot be read in time.
 pub(super) async fn measure_live_data_with_timeout(
     path: PathBuf,
     record: BackupMetadata,
-    facts: &ClusterSpace,
+    cluster: &ClusterSpaceUsage,
 ) -> Option<LiveDataSize> {
-    let facts = facts.clone();
-    let reading = tokio::task::spawn_blocking(move || measure_live_data(&path, &record, &facts));
+    let cluster = cluster.clone();
+    let reading = tokio::task::spawn_blocking(move || measure_live_data(&path, &record, &cluster));
     let read = tokio::time::timeout(READ_TIMEOUT, reading).await;
     read.ok()?.ok()?
 }
 
-fn is_current(record: &BackupMetadata, facts: &ClusterSpace) -> bool {
-    facts.revision == Some(record.snapshot.reached_revision())
+fn is_current(record: &BackupMetadata, cluster: &ClusterSpaceUsage) -> bool {
+    cluster.revision == Some(record.snapshot.reached_revision())
 }
 
 /// Measures the live data in a backup, or returns `None` if it cannot be read.
@@ -105,19 +105,19 @@ fn is_current(record: &BackupMetadata, facts: &ClusterSpace) -> bool {
 pub fn measure_live_data(
     backup: &Path,
     record: &BackupMetadata,
-    facts: &ClusterSpace,
+    cluster: &ClusterSpaceUsage,
 ) -> Option<LiveDataSize> {
     let mut live = LiveDataSize {
         keys: 0,
         bytes: 0,
-        is_current: is_current(record, facts),
-        is_limit: is_current(record, facts),
+        is_current: is_current(record, cluster),
+        is_limit: is_current(record, cluster),
     };
-    let past = StateView::from_snapshot(backup).ok()?;
-    let all = [Vec::new()];
-    let counted = past.for_each_key(&all, &|_| true, &mut |one| {
+    let view = StateView::from_snapshot(backup).ok()?;
+    let prefixes = [Vec::new()];
+    let counted = view.for_each_key(&prefixes, &|_| true, &mut |entry| {
         live.keys += 1;
-        live.bytes += (one.key.len() + one.value.len()) as u64;
+        live.bytes += (entry.key.len() + entry.value.len()) as u64;
         ControlFlow::Continue(())
     });
     counted.ok().map(|_| live)
@@ -132,22 +132,25 @@ pub(super) struct SafetyBackup {
 }
 
 /// Ensures that there is a verified backup and that it is safe to delete objects.
-pub async fn back_up_before_deletion(place: &SpaceTarget, console: &dyn Console) -> Result<()> {
-    let limits = ReclaimLimits {
+pub async fn back_up_before_deletion(
+    settings: &LocalEtcdSettings,
+    console: &dyn Console,
+) -> Result<()> {
+    let limits = DefragSafetyLimits {
         max_pause_s: u64::MAX,
         disks_have_room: true,
     };
-    let forbidding = |facts: &ClusterSpace| {
-        let mut refusals = refusals(facts, &ReclaimProgress::default(), limits);
+    let blockers = |cluster: &ClusterSpaceUsage| {
+        let mut refusals = refusals(cluster, &ReclaimProgress::default(), limits);
         refusals.retain(ReclaimRefusal::forbids_deletion);
         refusals
     };
-    let facts = inspect_when_ready(place, console, false, forbidding).await?;
-    let refusals = forbidding(&facts);
+    let cluster = inspect_when_ready(settings, console, false, blockers).await?;
+    let refusals = blockers(&cluster);
     if !refusals.is_empty() {
         return Err(SpaceError::Refused(refusals));
     }
-    ensure_backup(place, &DiskWatchdog::default(), &facts, console)
+    ensure_backup(settings, &DiskWatchdog::default(), &cluster, console)
         .await
         .map(|_| ())
 }
@@ -155,19 +158,19 @@ pub async fn back_up_before_deletion(place: &SpaceTarget, console: &dyn Console)
 /// Returns the newest backup if it is up to date, or takes a new one. If the disk is too full for
 /// that, accepts a backup that lacks only deletions.
 pub(super) async fn ensure_backup(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     disk: &DiskWatchdog,
-    facts: &ClusterSpace,
+    cluster: &ClusterSpaceUsage,
     console: &dyn Console,
 ) -> Result<SafetyBackup> {
-    let backups = place.backup_path.clone();
+    let backups = settings.backup_path.clone();
     let newest = disk
         .run(FIND_BACKUP_ACTIVITY, move || find_newest_verified(&backups))
         .await;
-    let newest = newest.map_err(|hangs| problem!("{hangs}\n{NO_BACKUP_ADVICE}"))?;
+    let newest = newest.map_err(|hang| problem!("{hang}\n{NO_BACKUP_ADVICE}"))?;
     // A node can run several etcd clusters, and the backups of one would displace another's.
     if let Some((path, record)) = &newest
-        && !is_same_cluster(record, facts)
+        && !is_same_cluster(record, cluster)
     {
         bail!(
             "cannot take a backup: the backup directory contains a backup of a different cluster \
@@ -177,7 +180,7 @@ pub(super) async fn ensure_backup(
         );
     }
     if let Some((path, record)) = &newest
-        && is_current(record, facts)
+        && is_current(record, cluster)
     {
         let text = format!("verified backup {} is up to date", path.display());
         console.report(&text);
@@ -188,7 +191,7 @@ pub(super) async fn ensure_backup(
         });
     }
     console.report("taking a backup");
-    let error = match take_backup(place, console).await {
+    let error = match take_backup(settings, console).await {
         Ok((path, record)) => {
             console.report(&format!(
                 "verified backup {} at revision {}",
@@ -205,7 +208,7 @@ pub(super) async fn ensure_backup(
     };
     if let Some((path, record)) = newest
         && error.reason() == FailureReason::InsufficientSpace
-        && has_all_writes(place, &record, facts).await
+        && has_all_writes(settings, &record, cluster).await
     {
         console.report(&format!(
             "cannot take a new backup: {error}. Using verified backup {} instead, because the \
@@ -224,45 +227,45 @@ pub(super) async fn ensure_backup(
 /// Returns whether a backup lacks only deletions. Its revision is not enough to tell, because etcd
 /// may have accepted writes between two alarms.
 async fn has_all_writes(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     record: &BackupMetadata,
-    facts: &ClusterSpace,
+    cluster: &ClusterSpaceUsage,
 ) -> bool {
-    let Some(revision) = facts.revision.filter(|_| facts.is_out_of_space()) else {
+    let Some(revision) = cluster.revision.filter(|_| cluster.is_out_of_space()) else {
         return false;
     };
     let since = record.snapshot.reached_revision();
-    let Ok(own) = MemberClient::connect(&place.run.connection).await else {
+    let Ok(client) = MemberClient::connect(&settings.run.connection).await else {
         return false;
     };
     // If the query fails, assume that writes are missing.
-    let asked = own.has_only_deletions(since, revision).await;
-    asked.unwrap_or_default()
+    let only_deletions = client.has_only_deletions(since, revision).await;
+    only_deletions.unwrap_or_default()
 }
 
 async fn take_backup(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     console: &dyn Console,
 ) -> Result<(PathBuf, BackupMetadata), BackupRunError> {
     let events = Arc::new(Mutex::new(Vec::new()));
-    let noticed = events.clone();
+    let collected = events.clone();
     let runner = BackupRunner {
-        repository: Repository::create(&place.backup_path)?,
+        repository: Repository::create(&settings.backup_path)?,
         has_hung: false,
         disk: DiskWatchdog::default(),
         now: Timestamp::now,
         monitor: Arc::from(console.progress()),
         on_event: Arc::new(move |event| {
-            let mut events = noticed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut events = collected.lock().unwrap_or_else(PoisonError::into_inner);
             events.push(event.to_string());
         }),
     };
     let deadline = Instant::now() + RUNNING_BACKUP_TIMEOUT;
-    let mut is_told = false;
-    let made = loop {
+    let mut is_reported = false;
+    let result = loop {
         match runner
             .run(
-                &place.run,
+                &settings.run,
                 RetentionConfig::without_tiers(RetentionLimit::None),
             )
             .await
@@ -270,10 +273,10 @@ async fn take_backup(
             Err(BackupRunError::Repository(RepositoryError::Locked { .. }))
                 if Instant::now() < deadline =>
             {
-                report_once(&mut is_told, console);
+                report_once(&mut is_reported, console);
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            made => break made,
+            result => break result,
         }
     };
     runner.monitor.finish();
@@ -281,21 +284,21 @@ async fn take_backup(
     for event in &*events.lock().unwrap_or_else(PoisonError::into_inner) {
         console.report(event);
     }
-    made.map(|finished| (finished.path, finished.record))
+    result.map(|finished| (finished.path, finished.record))
 }
 
-fn report_once(is_told: &mut bool, console: &dyn Console) {
-    if !std::mem::replace(is_told, true) {
+fn report_once(is_reported: &mut bool, console: &dyn Console) {
+    if !std::mem::replace(is_reported, true) {
         console.report("waiting for a running backup on this node to finish");
     }
 }
 
 /// Blocks local backups until the lock is dropped. Returns `None` if a backup is running.
 pub(super) async fn try_lock_backups(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     disk: &DiskWatchdog,
 ) -> Result<Option<LockedRepository>> {
-    let backups = place.backup_path.clone();
+    let backups = settings.backup_path.clone();
     let locking = move || Repository::open(&backups)?.lock();
     match disk.run("locking the backup directory", locking).await? {
         Err(RepositoryError::Locked { .. }) => Ok(None),
@@ -306,15 +309,19 @@ pub(super) async fn try_lock_backups(
 /// Waits for a running backup, then blocks local backups until the lock is dropped. Returns `None`
 /// if the backup directory is missing or unusable.
 pub(super) async fn wait_and_lock_backups(
-    place: &SpaceTarget,
+    settings: &LocalEtcdSettings,
     disk: &DiskWatchdog,
     console: &dyn Console,
 ) -> Result<Option<LockedRepository>> {
     let deadline = Instant::now() + RUNNING_BACKUP_TIMEOUT;
-    let mut is_told = false;
+    let mut is_reported = false;
     loop {
-        let backups = place.backup_path.clone();
-        let locking = move || Repository::open(&backups).ok().map(|all| all.lock());
+        let backups = settings.backup_path.clone();
+        let locking = move || {
+            Repository::open(&backups)
+                .ok()
+                .map(|repository| repository.lock())
+        };
         let locked = match disk.run("locking the backup directory", locking).await {
             Ok(Some(locked)) => locked,
             Ok(None) => return Ok(None),
@@ -323,7 +330,7 @@ pub(super) async fn wait_and_lock_backups(
         };
         match locked {
             Err(RepositoryError::Locked { .. }) if Instant::now() < deadline => {
-                report_once(&mut is_told, console);
+                report_once(&mut is_reported, console);
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             // A full backup disk must not prevent freeing space in etcd.

@@ -11,7 +11,7 @@ use tonic::codegen::{Service, http};
 
 /// Queries `/readyz`. Returns `None` if the API server is ready, and otherwise the HTTP status.
 pub async fn check_readiness(connection: &ConnectionConfig) -> Result<Option<u16>, MemberError> {
-    let asked = async {
+    let probe = async {
         let (url, mut channel) = open(connection).await?;
         let failed = |problem: String| MemberError::Endpoint {
             endpoint: connection.endpoint.clone(),
@@ -22,17 +22,17 @@ pub async fn check_readiness(connection: &ConnectionConfig) -> Result<Option<u16
         poll_fn(|context| channel.poll_ready(context))
             .await
             .map_err(|error| failed(format_error_chain(&error)))?;
-        let answer = channel.call(request).await;
-        let status = answer
+        let response = channel.call(request).await;
+        let status = response
             .map_err(|error| failed(format_error_chain(&error)))?
             .status();
         Ok((!status.is_success()).then_some(status.as_u16()))
     };
-    let within = DIAL_TIMEOUT;
-    let answer = tokio::time::timeout(within, asked).await;
-    answer.map_err(|_| MemberError::NoAnswer {
+    let timeout = DIAL_TIMEOUT;
+    let response = tokio::time::timeout(timeout, probe).await;
+    response.map_err(|_| MemberError::Timeout {
         endpoint: connection.endpoint.clone(),
-        what: "the /readyz request",
-        within,
+        request: "the /readyz request",
+        within: timeout,
     })?
 }

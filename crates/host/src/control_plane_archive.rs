@@ -20,25 +20,25 @@ const MAX_LISTED_FILES: usize = 20;
 const EXCLUDED_DIR: &str = "tmp";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ArchiveSummary {
+pub struct ControlPlaneArchiveSummary {
     /// Number of files, directories and links in the archive.
     pub entries: u64,
     /// Missing files that need no attention, such as a file that was removed in the meantime.
     pub warnings: Vec<String>,
     /// Missing files and why they are missing. The archive is complete if this is empty.
-    pub lacks: Vec<String>,
+    pub missing: Vec<String>,
     missing_files: usize,
     removed_files: usize,
     bytes: u64,
 }
 
-impl ArchiveSummary {
-    fn add_missing(&mut self, path: &Path, why: impl std::fmt::Display) {
+impl ControlPlaneArchiveSummary {
+    fn add_missing(&mut self, path: &Path, reason: impl std::fmt::Display) {
         self.missing_files += 1;
         if self.missing_files <= MAX_LISTED_FILES {
-            self.lacks.push(format!("{}: {why}", path.display()));
+            self.missing.push(format!("{}: {reason}", path.display()));
         } else if self.missing_files == MAX_LISTED_FILES + 1 {
-            self.lacks
+            self.missing
                 .push("additional missing files are not listed".into());
         }
     }
@@ -47,22 +47,22 @@ impl ArchiveSummary {
 /// Writes a gzipped tar of `dirs`, sorted by name, with paths relative to `root`. Owners, modes and
 /// symlinks are preserved. Unreadable and oversized files are skipped and reported as missing.
 ///
-/// `go_on` is called before each entry. If it fails, the archive ends there but remains readable.
+/// `before_entry` is called before each entry. If it fails, the archive ends there but remains readable.
 pub fn create_archive(
     root: &Path,
     dirs: &[PathBuf],
     out: impl Write,
-    go_on: &mut dyn FnMut() -> io::Result<()>,
-) -> io::Result<ArchiveSummary> {
-    let mut archived = ArchiveSummary::default();
+    before_entry: &mut dyn FnMut() -> io::Result<()>,
+) -> io::Result<ControlPlaneArchiveSummary> {
+    let mut summary = ControlPlaneArchiveSummary::default();
     let mut tar = tar::Builder::new(GzEncoder::new(out, Compression::default()));
     tar.mode(tar::HeaderMode::Complete);
     tar.follow_symlinks(false);
     // A stack of the paths still to add.
-    let mut waiting: Vec<PathBuf> = dirs.iter().rev().cloned().collect();
-    while let Some(path) = waiting.pop() {
-        let allowed = go_on().and_then(|()| {
-            if archived.entries < MAX_ENTRIES {
+    let mut pending: Vec<PathBuf> = dirs.iter().rev().cloned().collect();
+    while let Some(path) = pending.pop() {
+        let allowed = before_entry().and_then(|()| {
+            if summary.entries < MAX_ENTRIES {
                 Ok(())
             } else {
                 Err(io::Error::other(format!(
@@ -70,40 +70,40 @@ pub fn create_archive(
                 )))
             }
         });
-        if let Err(why) = allowed {
-            archived.add_missing(
+        if let Err(reason) = allowed {
+            summary.add_missing(
                 &path,
-                format!("{why}; this file and all remaining files were skipped"),
+                format!("{reason}; this file and all remaining files were skipped"),
             );
             break;
         }
-        let Some(metadata) = ok_or_record(&path, std::fs::symlink_metadata(&path), &mut archived)
+        let Some(metadata) = ok_or_record(&path, std::fs::symlink_metadata(&path), &mut summary)
         else {
             continue;
         };
         let name = path.strip_prefix(root).unwrap_or(&path).to_path_buf();
         if metadata.is_dir() {
-            let below: io::Result<Vec<_>> = std::fs::read_dir(&path)
+            let children: io::Result<Vec<_>> = std::fs::read_dir(&path)
                 .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-            let Some(mut below) = ok_or_record(&path, below, &mut archived) else {
+            let Some(mut children) = ok_or_record(&path, children, &mut summary) else {
                 continue;
             };
-            let is_given = dirs.contains(&path);
-            below.retain(|path| !(is_given && path.ends_with(EXCLUDED_DIR)));
-            below.sort_by(|left, right| right.cmp(left));
-            waiting.extend(below);
+            let is_top_level = dirs.contains(&path);
+            children.retain(|path| !(is_top_level && path.ends_with(EXCLUDED_DIR)));
+            children.sort_by(|left, right| right.cmp(left));
+            pending.extend(children);
             let mut header = tar_header(&metadata);
             header.set_entry_type(tar::EntryType::Directory);
             header.set_size(0);
             tar.append_data(&mut header, &name, io::empty())?;
         } else if metadata.is_symlink() {
-            let Some(target) = ok_or_record(&path, std::fs::read_link(&path), &mut archived) else {
+            let Some(target) = ok_or_record(&path, std::fs::read_link(&path), &mut summary) else {
                 continue;
             };
-            let place = resolve_link_target(root, &path, &target);
-            if !dirs.iter().any(|dir| place.starts_with(dir)) {
+            let resolved = resolve_link_target(root, &path, &target);
+            if !dirs.iter().any(|dir| resolved.starts_with(dir)) {
                 let target = target.display();
-                archived.add_missing(
+                summary.add_missing(
                     &path,
                     format!("symlink target {target} is not in the archive"),
                 );
@@ -113,30 +113,30 @@ pub fn create_archive(
             header.set_size(0);
             tar.append_link(&mut header, &name, target)?;
         } else if metadata.is_file() {
-            let left_bytes = MAX_TOTAL_BYTES.saturating_sub(archived.bytes);
-            let content = read_small(&path, MAX_FILE_BYTES.min(left_bytes));
-            let Some(content) = ok_or_record(&path, content, &mut archived) else {
+            let remaining_bytes = MAX_TOTAL_BYTES.saturating_sub(summary.bytes);
+            let content = read_small(&path, MAX_FILE_BYTES.min(remaining_bytes));
+            let Some(content) = ok_or_record(&path, content, &mut summary) else {
                 continue;
             };
-            archived.bytes += content.len() as u64;
+            summary.bytes += content.len() as u64;
             let mut header = tar_header(&metadata);
             header.set_size(content.len() as u64);
             tar.append_data(&mut header, &name, content.as_slice())?;
         } else {
             continue;
         }
-        archived.entries += 1;
+        summary.entries += 1;
     }
     tar.into_inner()?.finish()?.flush()?;
-    Ok(archived)
+    Ok(summary)
 }
 
-/// Reads the files whose paths match `is_wanted`. Oversized files are skipped.
+/// Reads the files whose paths match `name_matches`. Oversized files are skipped.
 pub fn read_archive(
     archive: &Path,
-    is_wanted: &dyn Fn(&str) -> bool,
+    name_matches: &dyn Fn(&str) -> bool,
 ) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    select_from_archive(archive, is_wanted, &|_| true)
+    select_from_archive(archive, name_matches, &|_| true)
 }
 
 /// Reads the files that contain `text`.
@@ -151,42 +151,42 @@ pub fn search_archive(archive: &Path, text: &str) -> io::Result<BTreeMap<String,
 
 fn select_from_archive(
     archive: &Path,
-    is_named: &dyn Fn(&str) -> bool,
-    is_wanted: &dyn Fn(&[u8]) -> bool,
+    name_matches: &dyn Fn(&str) -> bool,
+    content_matches: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let file = RegularFile::open(archive).map_err(io::Error::other)?;
     let bytes = io::BufReader::new(file.into_file());
     // Guard against decompression bombs.
     let unpacked = GzDecoder::new(bytes).take(MAX_TOTAL_BYTES + MAX_ENTRIES * 1024);
-    let mut found = BTreeMap::new();
+    let mut files = BTreeMap::new();
     for entry in tar::Archive::new(unpacked).entries()? {
         let mut entry = entry?;
         let name = entry.path()?.to_string_lossy().into_owned();
-        if is_named(&name) && entry.size() <= MAX_FILE_BYTES {
+        if name_matches(&name) && entry.size() <= MAX_FILE_BYTES {
             let mut content = Vec::new();
             entry.read_to_end(&mut content)?;
-            if is_wanted(&content) {
-                found.insert(name, content);
+            if content_matches(&content) {
+                files.insert(name, content);
             }
         }
     }
-    Ok(found)
+    Ok(files)
 }
 
 /// Resolves a symlink target lexically. Absolute targets are relative to `root`, as on the node.
 fn resolve_link_target(root: &Path, link: &Path, target: &Path) -> PathBuf {
-    let mut place = match target.strip_prefix("/") {
+    let mut resolved = match target.strip_prefix("/") {
         Ok(_) => root.to_path_buf(),
         Err(_) => link.parent().unwrap_or(root).to_path_buf(),
     };
     for part in target.components() {
         match part {
-            Component::ParentDir => drop(place.pop()),
-            Component::Normal(name) => place.push(name),
+            Component::ParentDir => drop(resolved.pop()),
+            Component::Normal(name) => resolved.push(name),
             Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
     }
-    place
+    resolved
 }
 
 fn tar_header(metadata: &Metadata) -> tar::Header {
@@ -198,19 +198,23 @@ fn tar_header(metadata: &Metadata) -> tar::Header {
 }
 
 /// Returns the value, or records in `archived` that the file was removed or is unreadable.
-fn ok_or_record<T>(path: &Path, result: io::Result<T>, archived: &mut ArchiveSummary) -> Option<T> {
+fn ok_or_record<T>(
+    path: &Path,
+    result: io::Result<T>,
+    summary: &mut ControlPlaneArchiveSummary,
+) -> Option<T> {
     match result {
         Ok(value) => Some(value),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            archived.removed_files += 1;
-            match archived.removed_files {
-                count if count <= MAX_LISTED_FILES => archived.warnings.push(format!(
+            summary.removed_files += 1;
+            match summary.removed_files {
+                count if count <= MAX_LISTED_FILES => summary.warnings.push(format!(
                     "{} was removed while the archive was being written",
                     path.display()
                 )),
                 // A few files may be replaced at any time, but more suggest a removed directory.
                 count if count == MAX_LISTED_FILES + 1 => {
-                    archived.add_missing(
+                    summary.add_missing(
                         path,
                         "this file and several others were removed while the archive was \
                          being written",
@@ -221,7 +225,7 @@ fn ok_or_record<T>(path: &Path, result: io::Result<T>, archived: &mut ArchiveSum
             None
         }
         Err(error) => {
-            archived.add_missing(path, error);
+            summary.add_missing(path, error);
             None
         }
     }
@@ -241,16 +245,16 @@ mod tests {
         }
         let names = ["gone", "c", "a", "b"].map(|name| dir.path().join(name));
         let mut bytes = Vec::new();
-        let archived = create_archive(dir.path(), &names, &mut bytes, &mut || Ok(())).unwrap();
-        assert_eq!(archived.warnings.len(), 1);
-        assert!(archived.warnings[0].contains("gone was removed"));
+        let summary = create_archive(dir.path(), &names, &mut bytes, &mut || Ok(())).unwrap();
+        assert_eq!(summary.warnings.len(), 1);
+        assert!(summary.warnings[0].contains("gone was removed"));
         let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(bytes.as_slice()));
-        let found: Vec<_> = tar
+        let files: Vec<_> = tar
             .entries()
             .unwrap()
             .map(|entry| entry.unwrap().path().unwrap().display().to_string())
             .collect();
-        assert_eq!(found, ["c", "c/d", "c/e", "a", "b"]);
+        assert_eq!(files, ["c", "c/d", "c/e", "a", "b"]);
         let file = dir.path().join("archive");
         std::fs::write(&file, &bytes).unwrap();
         let read = read_archive(&file, &|name| ["c/d", "gone"].contains(&name)).unwrap();
@@ -260,7 +264,7 @@ mod tests {
         );
         std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
         assert!(read_archive(&file, &|name| name == "b").is_err());
-        assert_eq!(archived.entries, 5);
+        assert_eq!(summary.entries, 5);
         let mut again = Vec::new();
         create_archive(dir.path(), &names, &mut again, &mut || Ok(())).unwrap();
         assert_eq!(bytes, again);
@@ -295,7 +299,7 @@ mod tests {
         .unwrap();
         let mut bytes = Vec::new();
         let dirs = [config];
-        let archived = create_archive(dir.path(), &dirs, &mut bytes, &mut || Ok(())).unwrap();
+        let summary = create_archive(dir.path(), &dirs, &mut bytes, &mut || Ok(())).unwrap();
         let files: Vec<_> = names_in(&bytes)
             .into_iter()
             .filter(|name| dir.path().join(name).is_file())
@@ -308,9 +312,9 @@ mod tests {
                 "kubernetes/z.yaml"
             ]
         );
-        assert_eq!(archived.lacks.len(), 1, "{archived:?}");
+        assert_eq!(summary.missing.len(), 1, "{summary:?}");
         assert!(
-            archived.lacks[0]
+            summary.missing[0]
                 .contains("snapshot.db: the file is too large: 8388609 bytes (limit 8388608)")
         );
     }
@@ -322,7 +326,7 @@ mod tests {
             std::fs::write(dir.path().join(format!("f{number}")), [7; 1000]).unwrap();
         }
         let mut left = 5;
-        let mut go_on = || {
+        let mut before_entry = || {
             left -= 1;
             if left > 0 {
                 Ok(())
@@ -332,12 +336,17 @@ mod tests {
         };
         let mut bytes = Vec::new();
         let dirs = [dir.path().to_path_buf()];
-        let archived =
-            create_archive(dir.path().parent().unwrap(), &dirs, &mut bytes, &mut go_on).unwrap();
+        let summary = create_archive(
+            dir.path().parent().unwrap(),
+            &dirs,
+            &mut bytes,
+            &mut before_entry,
+        )
+        .unwrap();
         assert_eq!(names_in(&bytes).len(), 4);
-        assert_eq!(archived.lacks.len(), 1);
+        assert_eq!(summary.missing.len(), 1);
         assert!(
-            archived.lacks[0].contains("f3: not enough space; this file and all remaining files")
+            summary.missing[0].contains("f3: not enough space; this file and all remaining files")
         );
     }
 }

@@ -25,18 +25,18 @@ impl HostRoot<'_> {
     /// does not exist is only mapped.
     #[must_use]
     pub fn resolve(&self, path: &str) -> PathBuf {
-        let plain = self.path(path);
+        let mapped = self.path(path);
         if self.0 == Path::new("/") {
-            return plain;
+            return mapped;
         }
         let resolved = || {
             let root = std::fs::File::open(self.0).ok()?;
             let flags = OFlags::PATH | OFlags::CLOEXEC;
-            let at = rustix::fs::openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT);
-            let at = at.ok()?;
-            std::fs::read_link(format!("/proc/self/fd/{}", at.as_raw_fd())).ok()
+            let fd = rustix::fs::openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT);
+            let fd = fd.ok()?;
+            std::fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd())).ok()
         };
-        resolved().unwrap_or(plain)
+        resolved().unwrap_or(mapped)
     }
 
     /// Returns whether an individually mounted file was replaced on the host. The pod then still
@@ -52,8 +52,8 @@ impl HostRoot<'_> {
         if self.0 == Path::new("/") {
             return std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
         }
-        let own = path.strip_prefix(self.0).unwrap_or(path);
-        self.resolve(&own.to_string_lossy())
+        let relative = path.strip_prefix(self.0).unwrap_or(path);
+        self.resolve(&relative.to_string_lossy())
     }
 }
 
@@ -74,8 +74,8 @@ impl NodeFiles for HostRoot<'_> {
     fn resolve_file(&self, path: &str) -> Option<String> {
         let target = self.resolve(path).canonicalize().ok()?;
         let root = self.0.canonicalize().ok()?;
-        let below = target.strip_prefix(&root).ok()?.to_str()?;
-        target.is_file().then(|| format!("/{below}"))
+        let relative = target.strip_prefix(&root).ok()?.to_str()?;
+        target.is_file().then(|| format!("/{relative}"))
     }
 
     fn list_dir(&self, path: &str) -> Vec<String> {

@@ -1,9 +1,9 @@
 //! Obtains the user's credentials, and renews them when they expire.
 
 use crate::error::Error;
-use crate::file::{Cluster, User, data_or_file, read};
-use crate::transport::{authorization, basic_auth};
-use crate::{exec, oidc, tls};
+use crate::http_transport::{authorization, basic_auth};
+use crate::loader::{Cluster, User, data_or_file, read};
+use crate::{exec_plugin, oidc, tls};
 use http::HeaderValue;
 use jiff::{SignedDuration, Timestamp};
 use rustls::sign::CertifiedKey;
@@ -41,7 +41,8 @@ impl CredentialCache {
     /// Returns a valid credential. Concurrent requests share one renewal.
     pub(crate) async fn get(&self) -> Result<Credential, Error> {
         let mut current = self.current.lock().await;
-        let is_valid = |known: &&Credential| known.expiry.is_none_or(|end| Timestamp::now() < end);
+        let is_valid =
+            |cached: &&Credential| cached.expiry.is_none_or(|end| Timestamp::now() < end);
         if let Some(valid) = current.as_ref().filter(is_valid) {
             return Ok(valid.clone());
         }
@@ -94,7 +95,8 @@ impl CredentialCache {
             Some(bearer(&token)?)
         } else if let Some(exec) = user.exec.clone().filter(|_| self.certificate.is_none()) {
             let (cluster, command) = (self.cluster.clone(), exec.command.display().to_string());
-            let status = tokio::task::spawn_blocking(move || exec::run(&exec, &cluster)).await;
+            let status =
+                tokio::task::spawn_blocking(move || exec_plugin::run(&exec, &cluster)).await;
             let status = status.map_err(|error| Error::Plugin {
                 command,
                 problem: format!("was interrupted: {error}"),

@@ -9,9 +9,9 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    #[error("cannot read {what} {}: {error}", path.display())]
+    #[error("cannot read {subject} {}: {error}", path.display())]
     Read {
-        what: &'static str,
+        subject: &'static str,
         path: PathBuf,
         error: io::Error,
     },

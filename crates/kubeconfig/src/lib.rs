@@ -5,22 +5,22 @@
 //! those parts and returns an ordinary [`kube::Client`]. Each file names the part of client-go
 //! v0.37 whose behavior it follows.
 //!
-//! - `file`, `settings`: the kubeconfig files, and what the flags select from them.
-//! - `proxy`, `tls`, `transport`: the connection.
-//! - `credentials`, `exec`, `oidc`: the user's identity.
-//! - `client`: puts them together.
+//! - `loader`, `connection_settings`: the kubeconfig files, and what the flags select from them.
+//! - `proxy`, `tls`, `http_transport`: the connection.
+//! - `credentials`, `exec_plugin`, `oidc`: the user's identity.
+//! - `client_factory`: puts them together.
 
-mod client;
+mod client_factory;
+mod connection_settings;
 mod credentials;
 mod error;
-mod exec;
-mod file;
+mod exec_plugin;
+mod http_transport;
+mod loader;
 mod oidc;
 mod proxy;
-mod settings;
 mod tls;
-mod transport;
 
-pub use client::ApiServerConnection;
+pub use client_factory::KubeClientFactory;
+pub use connection_settings::{ConnectionSettings, KubeconfigOverrides};
 pub use error::Error;
-pub use settings::{ConnectionSettings, KubeconfigOverrides};

@@ -4,10 +4,10 @@
 //! to the kubeconfig, or the refresh would log the user out of kubectl.
 
 use crate::error::Error;
-use crate::file::{AuthProvider, Kubeconfig, data_or_file, non_empty, read};
+use crate::http_transport::{basic_auth, build_transport, with_causes};
+use crate::loader::{AuthProvider, Kubeconfig, data_or_file, non_empty, read};
 use crate::proxy::Proxy;
 use crate::tls::{Verifier, client_config, parse_certificates};
-use crate::transport::{basic_auth, build_transport, with_causes};
 use base64::Engine;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
@@ -125,8 +125,8 @@ async fn refresh(provider: &AuthProvider) -> Result<(String, Option<String>), Er
     let (refresh_token, client_id) = (required(REFRESH_TOKEN)?, required("client-id")?);
     let issuer = required("idp-issuer-url")?.trim_end_matches('/');
     let discovery = Request::get(format!("{issuer}/.well-known/openid-configuration"));
-    let (status, found) = send(provider, discovery, String::new()).await?;
-    let endpoint = found.token_endpoint.ok_or_else(|| {
+    let (status, document) = send(provider, discovery, String::new()).await?;
+    let endpoint = document.token_endpoint.ok_or_else(|| {
         Error::Oidc(format!(
             "no token_endpoint found in the discovery document for {issuer} (HTTP {status})"
         ))
@@ -200,11 +200,11 @@ fn replace_value(text: &str, key: &str, old: &str, new: &str) -> String {
     result.extend(pieces.next());
     for piece in pieces {
         let follows_key = result.trim_end_matches(is_syntax).ends_with(key);
-        let is_whole = piece
+        let ends_value = piece
             .chars()
             .next()
             .is_none_or(|next| next.is_whitespace() || "\"',}".contains(next));
-        result.push_str(if follows_key && is_whole { new } else { old });
+        result.push_str(if follows_key && ends_value { new } else { old });
         result.push_str(piece);
     }
     result

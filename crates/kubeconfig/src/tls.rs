@@ -19,13 +19,13 @@ pub(crate) fn parse_certificates(
     field: &'static str,
     pem: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found: Vec<_> = CertificateDer::pem_slice_iter(pem)
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem)
         .map_while(Result::ok)
         .collect();
-    if found.is_empty() {
+    if certificates.is_empty() {
         return Err(Error::invalid(field, "no PEM certificate found"));
     }
-    Ok(found)
+    Ok(certificates)
 }
 
 /// Parses a client certificate and its key from PEM.

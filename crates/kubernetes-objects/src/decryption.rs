@@ -1,8 +1,8 @@
 //! Decrypts values that the API server encrypted with local keys (kubernetes/apiserver:
 //! `pkg/storage/value/encrypt`). KMS providers are not supported.
 
-use crate::kind::PROTOBUF;
 use crate::null_as_default;
+use crate::object_kind::PROTOBUF;
 use crate::stored::parse_encryption_prefix;
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockModeDecrypt, KeyIvInit, StreamCipher};
@@ -89,12 +89,12 @@ impl DecryptionKeys {
     pub fn decrypt(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let encryption = parse_encryption_prefix(value)?;
         let content = value.get(encryption.start..)?;
-        let fitting = self
+        let candidates = self
             .0
             .iter()
             .filter(|known| known.provider == encryption.provider && known.name == encryption.key);
         // Key names are not unique across resource groups or key rotations.
-        fitting
+        candidates
             .filter_map(|known| match known.provider.as_str() {
                 "aescbc" => aes_cbc(&known.secret, content),
                 "aesgcm" => aes_gcm(&known.secret, key, content),

@@ -29,12 +29,12 @@ pub struct FieldChange {
 /// Returns the fields that differ between two versions of an object, ignoring bookkeeping fields.
 #[must_use]
 pub fn diff_fields(from: &Value, to: &Value) -> Vec<FieldChange> {
-    let mut all = Vec::new();
-    compare("", Some(from), Some(to), &mut all);
-    all
+    let mut changes = Vec::new();
+    compare("", Some(from), Some(to), &mut changes);
+    changes
 }
 
-fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<FieldChange>) {
+fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, changes: &mut Vec<FieldChange>) {
     if from == to || BOOKKEEPING_FIELDS.contains(&path) {
         return;
     }
@@ -42,27 +42,27 @@ fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<F
         (Some(Value::Object(from)), Some(Value::Object(to))) => {
             for name in union_of_keys(from, to) {
                 let path = join_field_path(path, name);
-                compare(&path, from.get(name), to.get(name), all);
+                compare(&path, from.get(name), to.get(name), changes);
             }
         }
         (Some(Value::Array(from)), Some(Value::Array(to))) => {
-            let before = all.len();
+            let before = changes.len();
             if let Some((from, to)) = index_by_name(from).zip(index_by_name(to)) {
                 for name in union_of_keys(&from, &to) {
                     let path = format!("{path}[{name}]");
-                    compare(&path, from.get(name), to.get(name), all);
+                    compare(&path, from.get(name), to.get(name), changes);
                 }
             }
             // The entries have no names, or only their order changed.
-            if all.len() == before {
-                all.push(FieldChange {
+            if changes.len() == before {
+                changes.push(FieldChange {
                     field: path.into(),
                     from: Some(from.clone().into()),
                     to: Some(to.clone().into()),
                 });
             }
         }
-        (from, to) => all.push(FieldChange {
+        (from, to) => changes.push(FieldChange {
             field: path.into(),
             from: from.cloned(),
             to: to.cloned(),
@@ -94,14 +94,14 @@ fn index_by_name(list: &[Value]) -> Option<Map<String, Value>> {
         let has_name = |entry: &Value| entry.get(**field).is_some_and(Value::is_string);
         !list.is_empty() && list.iter().all(has_name)
     });
-    let mut all = Map::new();
+    let mut by_name = Map::new();
     for entry in list {
         let name = entry.get(field?)?.as_str()?;
-        if all.insert(name.into(), entry.clone()).is_some() {
+        if by_name.insert(name.into(), entry.clone()).is_some() {
             return None;
         }
     }
-    Some(all)
+    Some(by_name)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use serde_json::Value;
 const MAX_DEPTH: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
-pub enum TemplateError {
+pub enum JsonPathError {
     #[error("{{range}} cannot be nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
     #[error("missing }} after {{{0}")]
@@ -44,7 +44,7 @@ enum TemplatePart {
 }
 
 impl JsonPathTemplate {
-    pub fn parse(text: &str) -> Result<Self, TemplateError> {
+    pub fn parse(text: &str) -> Result<Self, JsonPathError> {
         // Treat input without braces as a single path.
         let path = if text.contains('{') {
             text.to_string()
@@ -63,9 +63,9 @@ impl JsonPathTemplate {
     }
 }
 
-fn parse_parts(rest: &mut &str, depth: usize) -> Result<Vec<TemplatePart>, TemplateError> {
+fn parse_parts(rest: &mut &str, depth: usize) -> Result<Vec<TemplatePart>, JsonPathError> {
     if depth > MAX_DEPTH {
-        return Err(TemplateError::TooDeep);
+        return Err(JsonPathError::TooDeep);
     }
     let mut parts = Vec::new();
     while let Some((text, after)) = rest.split_once('{') {
@@ -73,13 +73,13 @@ fn parse_parts(rest: &mut &str, depth: usize) -> Result<Vec<TemplatePart>, Templ
             parts.push(TemplatePart::Text(text.into()));
         }
         let end =
-            find_unquoted(after, '}').ok_or_else(|| TemplateError::MissingBrace(after.into()))?;
+            find_unquoted(after, '}').ok_or_else(|| JsonPathError::MissingBrace(after.into()))?;
         let (inside, after) = after.split_at(end);
         *rest = after.strip_prefix('}').unwrap_or_default();
         let inside = inside.trim();
         if inside == "end" {
             return match depth {
-                0 => Err(TemplateError::UnmatchedEnd),
+                0 => Err(JsonPathError::UnmatchedEnd),
                 _ => Ok(parts),
             };
         }
@@ -93,7 +93,7 @@ fn parse_parts(rest: &mut &str, depth: usize) -> Result<Vec<TemplatePart>, Templ
         });
     }
     if depth > 0 {
-        return Err(TemplateError::UnmatchedRange);
+        return Err(JsonPathError::UnmatchedRange);
     }
     if !rest.is_empty() {
         parts.push(TemplatePart::Text(std::mem::take(rest).into()));
@@ -101,18 +101,18 @@ fn parse_parts(rest: &mut &str, depth: usize) -> Result<Vec<TemplatePart>, Templ
     Ok(parts)
 }
 
-/// Returns the offset of the first unquoted, unescaped `wanted`.
-fn find_unquoted(text: &str, wanted: char) -> Option<usize> {
+/// Returns the offset of the first unquoted, unescaped `target`.
+fn find_unquoted(text: &str, target: char) -> Option<usize> {
     let mut quote = None;
     let mut is_escaped = false;
-    for (place, character) in text.char_indices() {
+    for (offset, character) in text.char_indices() {
         match (quote, character) {
             _ if is_escaped => is_escaped = false,
             (_, '\\') => is_escaped = true,
             (Some(open), _) if open == character => quote = None,
             (Some(_), _) => {}
             (None, '"' | '\'') => quote = Some(character),
-            (None, _) if character == wanted => return Some(place),
+            (None, _) if character == target => return Some(offset),
             (None, _) => {}
         }
     }
@@ -120,29 +120,29 @@ fn find_unquoted(text: &str, wanted: char) -> Option<usize> {
 }
 
 /// Decodes a string literal such as `"\n"`.
-fn unquote(text: &str) -> Result<String, TemplateError> {
-    let wrong = || TemplateError::InvalidString(text.into());
+fn unquote(text: &str) -> Result<String, JsonPathError> {
+    let invalid = || JsonPathError::InvalidString(text.into());
     let quote = text.chars().next().unwrap_or('"');
     let inside = text
         .strip_prefix(quote)
         .and_then(|text| text.strip_suffix(quote));
-    let inside = inside.ok_or_else(wrong)?;
+    let inside = inside.ok_or_else(invalid)?;
     let json = match quote {
         '\'' => inside.replace("\\'", "'").replace('"', "\\\""),
         _ => inside.into(),
     };
-    serde_json::from_str(&format!("\"{json}\"")).map_err(|_| wrong())
+    serde_json::from_str(&format!("\"{json}\"")).map_err(|_| invalid())
 }
 
 /// Translates a kubectl path into an RFC 9535 query.
-fn translate_path(text: &str) -> Result<String, TemplateError> {
+fn translate_path(text: &str) -> Result<String, JsonPathError> {
     // Inside a `range`, both `$` and `@` refer to the current element.
     let mut rest = text.strip_prefix(['$', '@']).unwrap_or(text);
     let mut query = String::from("$");
     while !rest.is_empty() {
         if rest.starts_with('[') {
             let end = find_unquoted(rest, ']')
-                .ok_or_else(|| TemplateError::MissingBracket(text.into()))?;
+                .ok_or_else(|| JsonPathError::MissingBracket(text.into()))?;
             let (selector, after) = rest.split_at(end + 1);
             query += selector;
             rest = after;
@@ -154,10 +154,10 @@ fn translate_path(text: &str) -> Result<String, TemplateError> {
         let mut name = String::new();
         let mut characters = after.char_indices();
         let mut end = after.len();
-        while let Some((place, character)) = characters.next() {
+        while let Some((offset, character)) = characters.next() {
             match character {
                 '.' | '[' => {
-                    end = place;
+                    end = offset;
                     break;
                 }
                 // `foo\.bar` is one name.
@@ -182,7 +182,7 @@ fn translate_path(text: &str) -> Result<String, TemplateError> {
     }
     // Any value will do for a syntax check.
     if Value::Null.query(&query).is_err() {
-        return Err(TemplateError::InvalidPath(text.into()));
+        return Err(JsonPathError::InvalidPath(text.into()));
     }
     Ok(query)
 }
@@ -191,13 +191,13 @@ fn render_parts(parts: &[TemplatePart], value: &Value, text: &mut String) {
     let values = |path: &str| value.query(path).unwrap_or_default();
     for part in parts {
         match part {
-            TemplatePart::Text(own) => text.push_str(own),
+            TemplatePart::Text(literal) => text.push_str(literal),
             TemplatePart::Path(path) => {
-                let shown = values(path).into_iter().map(|value| match value {
+                let rendered = values(path).into_iter().map(|value| match value {
                     Value::String(text) => text.clone(),
                     other => other.to_string(),
                 });
-                text.push_str(&shown.collect::<Vec<_>>().join(" "));
+                text.push_str(&rendered.collect::<Vec<_>>().join(" "));
             }
             TemplatePart::Range(path, parts) => {
                 for value in values(path) {

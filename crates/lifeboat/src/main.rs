@@ -11,7 +11,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use cli::version::VERSION;
 use cli::{exit_code, help, output};
 #[cfg(feature = "kubernetes")]
-use commands::objects::in_cluster;
+use commands::objects::kubectl_plugin;
 use commands::objects::object_history;
 use commands::objects::raw::restore_keys;
 use commands::{
@@ -20,10 +20,10 @@ use commands::{
 };
 #[cfg(feature = "kubernetes")]
 use commands::{
-    export, hold_on_node, manifests, move_resources, operator, request_backup, runbook, sidecar,
+    export, kubectl_hold, manifests, move_resources, operator, request_backup, runbook, sidecar,
     sidecar_credential, status, support_bundle, volume_server,
 };
-use host::memory::{self, MemoryClass, OutOfMemory};
+use host::memory_guard::{self, ExpectedMemoryUsage, OutOfMemory};
 use host::sandbox;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::process::ExitCode;
@@ -114,7 +114,7 @@ enum Command {
 impl Command {
     /// Returns how much memory the command needs when it runs next to a server. `None` for servers,
     /// and for commands that do not work on a node's backups.
-    fn memory_weight(&self) -> Option<MemoryClass> {
+    fn expected_memory_usage(&self) -> Option<ExpectedMemoryUsage> {
         match self {
             Command::BackupServer(_) => None,
             #[cfg(feature = "kubernetes")]
@@ -124,8 +124,8 @@ impl Command {
             | Command::List(_)
             | Command::Logbook(_)
             | Command::SendBackup(_)
-            | Command::Space(_) => Some(MemoryClass::Light),
-            _ => self.is_node_local().then_some(MemoryClass::Heavy),
+            | Command::Space(_) => Some(ExpectedMemoryUsage::Light),
+            _ => self.is_node_local().then_some(ExpectedMemoryUsage::Heavy),
         }
     }
 
@@ -192,7 +192,7 @@ struct PluginCli {
 #[cfg(feature = "kubernetes")]
 #[derive(Subcommand)]
 enum PluginCommand {
-    Diff(Box<in_cluster::DiffArgs>),
+    Diff(Box<kubectl_plugin::DiffArgs>),
     #[command(
         after_help = "Examples:\n  kubectl lifeboat status\n  kubectl lifeboat status -o json"
     )]
@@ -205,10 +205,10 @@ enum PluginCommand {
     Export(export::Args),
     #[command(name = "support-bundle", alias = "gather")]
     Gather(support_bundle::Args),
-    Get(Box<in_cluster::GetArgs>),
-    Hold(hold_on_node::Args),
+    Get(Box<kubectl_plugin::GetArgs>),
+    Hold(kubectl_hold::Args),
     #[command(name = "history", alias = "log")]
-    Log(Box<in_cluster::LogInClusterArgs>),
+    Log(Box<kubectl_plugin::LogInClusterArgs>),
     MoveResources(move_resources::Args),
     #[command(name = "restore", aliases = ["put-back", "undelete"])]
     PutBack(Box<commands::restore_objects::Args>),
@@ -217,9 +217,9 @@ Examples:
   kubectl lifeboat runbook > runbook.md
   kubectl lifeboat runbook -o html > runbook.html")]
     Runbook(runbook::Args),
-    Space(Box<space::in_cluster::Args>),
-    Top(Box<in_cluster::TopArgs>),
-    UpgradeCheck(Box<in_cluster::UpgradeCheckArgs>),
+    Space(Box<space::kubectl_plugin::Args>),
+    Top(Box<kubectl_plugin::TopArgs>),
+    UpgradeCheck(Box<kubectl_plugin::UpgradeCheckArgs>),
     /// Print the version
     Version,
 }
@@ -236,21 +236,21 @@ fn main() -> ExitCode {
     if is_plugin() {
         return to_exit_code(
             match help::parse::<PluginCli>(help::PLUGIN_GROUPS).command {
-                PluginCommand::Diff(args) => in_cluster::diff(*args),
+                PluginCommand::Diff(args) => kubectl_plugin::diff(*args),
                 PluginCommand::Status(args) => status::run(args),
                 PluginCommand::List(args) => status::list(args),
                 PluginCommand::Backup(args) => request_backup::run(args),
                 PluginCommand::Export(args) => export::run(args),
                 PluginCommand::Gather(args) => support_bundle::run(args),
-                PluginCommand::Get(args) => in_cluster::get(*args),
-                PluginCommand::Hold(args) => hold_on_node::run(args),
-                PluginCommand::Log(args) => in_cluster::log(*args),
+                PluginCommand::Get(args) => kubectl_plugin::get(*args),
+                PluginCommand::Hold(args) => kubectl_hold::run(args),
+                PluginCommand::Log(args) => kubectl_plugin::log(*args),
                 PluginCommand::MoveResources(args) => move_resources::run(args),
                 PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
                 PluginCommand::Runbook(args) => runbook::run(args),
-                PluginCommand::Space(args) => space::in_cluster::run(*args),
-                PluginCommand::Top(args) => in_cluster::top(*args),
-                PluginCommand::UpgradeCheck(args) => in_cluster::upgrade_check(*args),
+                PluginCommand::Space(args) => space::kubectl_plugin::run(*args),
+                PluginCommand::Top(args) => kubectl_plugin::top(*args),
+                PluginCommand::UpgradeCheck(args) => kubectl_plugin::upgrade_check(*args),
                 PluginCommand::Version => print_version(&PluginCli::command()),
             },
         );
@@ -264,15 +264,11 @@ fn main() -> ExitCode {
         ));
     }
     raise_open_files_limit();
-    let enter = |weight| {
-        memory::install_guard(
-            weight,
-            |progress| output::note(&progress.to_string()),
-            abort,
-        )
+    let install = |usage| {
+        memory_guard::install_guard(usage, |progress| output::note(&progress.to_string()), abort)
     };
-    let _turn = match command.memory_weight().map(enter).transpose() {
-        Ok(turn) => turn,
+    let _permit = match command.expected_memory_usage().map(install).transpose() {
+        Ok(permit) => permit,
         Err(error) => return to_exit_code(Err(error.into())),
     };
     to_exit_code(match command {

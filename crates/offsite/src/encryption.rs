@@ -52,13 +52,13 @@ pub enum EncryptionKeyError {
 }
 
 /// The public keys that backups are encrypted for.
-pub struct Recipients {
+pub struct AgeRecipients {
     keys: Vec<Box<dyn Recipient + Send>>,
     fingerprint: String,
 }
 
 /// The private keys that decrypt backups.
-pub struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
+pub struct AgeIdentities(Vec<Box<dyn Identity + Send + Sync>>);
 
 /// Returns the lines of a key file with their numbers, skipping blank lines and comments.
 fn read_key_lines(path: &Path) -> Result<Vec<(usize, String)>, EncryptionKeyError> {
@@ -99,7 +99,7 @@ fn invalid_key_error(text: &str, path: PathBuf, line: usize) -> EncryptionKeyErr
     }
 }
 
-impl Recipients {
+impl AgeRecipients {
     /// Reads a file with one public key per line.
     pub fn read(path: &Path) -> Result<Self, EncryptionKeyError> {
         let lines = read_key_lines(path)?;
@@ -138,7 +138,7 @@ impl Recipients {
         }
         texts.sort();
         let fingerprint = blake3::hash(texts.join("\n").as_bytes()).to_hex();
-        let recipients = Recipients {
+        let recipients = AgeRecipients {
             keys,
             fingerprint: fingerprint.to_string(),
         };
@@ -162,7 +162,7 @@ impl Recipients {
     }
 }
 
-impl Identities {
+impl AgeIdentities {
     /// Reads a file with one private key per line.
     pub fn read(path: &Path) -> Result<Self, EncryptionKeyError> {
         let mut identities = Vec::new();
@@ -174,19 +174,19 @@ impl Identities {
                 key.map(|key| Box::new(key) as Box<dyn Identity + Send + Sync>)
             });
             let path = path.to_path_buf();
-            let wrong = |_| {
+            let key_error = |_| {
                 if text.starts_with("age1") {
                     EncryptionKeyError::Public { path, line }
                 } else {
                     invalid_key_error(&text, path, line)
                 }
             };
-            identities.push(key.map_err(wrong)?);
+            identities.push(key.map_err(key_error)?);
         }
         if identities.is_empty() {
             return Err(EncryptionKeyError::NoIdentity { path: path.into() });
         }
-        Ok(Identities(identities))
+        Ok(AgeIdentities(identities))
     }
 }
 
@@ -223,11 +223,11 @@ pub(crate) struct ObjectEncoder {
     output: Output,
     zstd: zstd::bulk::Compressor<'static>,
     /// The compressed size so far.
-    pub(crate) packed_bytes: usize,
+    pub(crate) compressed_bytes: usize,
 }
 
 impl ObjectEncoder {
-    pub(crate) fn new(recipients: Option<&Recipients>) -> io::Result<Self> {
+    pub(crate) fn new(recipients: Option<&AgeRecipients>) -> io::Result<Self> {
         let output = match recipients {
             None => Output::Plain(Vec::new()),
             Some(recipients) => {
@@ -240,14 +240,14 @@ impl ObjectEncoder {
         Ok(ObjectEncoder {
             output,
             zstd,
-            packed_bytes: 0,
+            compressed_bytes: 0,
         })
     }
 
     /// Appends `bytes` as one zstd frame.
     pub(crate) fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
         let frame = self.zstd.compress(bytes)?;
-        self.packed_bytes += frame.len();
+        self.compressed_bytes += frame.len();
         match &mut self.output {
             Output::Plain(out) => out.write_all(&frame),
             Output::Encrypted(out) => out.write_all(&frame),
@@ -279,10 +279,10 @@ pub enum OffsiteDecodeError {
 pub(crate) fn decode_object<'b>(
     object: &'b [u8],
     is_encrypted: bool,
-    identities: Option<&Identities>,
+    identities: Option<&AgeIdentities>,
 ) -> Result<impl Read + use<'b>, OffsiteDecodeError> {
-    let packed: Box<dyn Read + 'b> = if is_encrypted {
-        let Identities(identities) = identities.ok_or(OffsiteDecodeError::NoKey)?;
+    let compressed: Box<dyn Read + 'b> = if is_encrypted {
+        let AgeIdentities(identities) = identities.ok_or(OffsiteDecodeError::NoKey)?;
         let damaged = |error: age::DecryptError| match error {
             age::DecryptError::NoMatchingKeys => OffsiteDecodeError::OtherKey,
             error => OffsiteDecodeError::Damaged(error.to_string()),
@@ -295,7 +295,7 @@ pub(crate) fn decode_object<'b>(
     };
     let damaged = |error: io::Error| OffsiteDecodeError::Damaged(error.to_string());
     let mut frames =
-        zstd::stream::read::Decoder::with_buffer(BufReader::new(packed)).map_err(damaged)?;
+        zstd::stream::read::Decoder::with_buffer(BufReader::new(compressed)).map_err(damaged)?;
     frames.window_log_max(MAX_WINDOW_LOG).map_err(damaged)?;
     Ok(frames)
 }
@@ -315,7 +315,7 @@ mod tests {
         (public, private)
     }
 
-    fn sealed(recipients: Option<&Recipients>) -> Vec<u8> {
+    fn sealed(recipients: Option<&AgeRecipients>) -> Vec<u8> {
         let mut sealing = ObjectEncoder::new(recipients).unwrap();
         for part in [[7; 70_000], [8; 70_000]] {
             sealing.add(&part).unwrap();
@@ -323,7 +323,11 @@ mod tests {
         sealing.finish().unwrap()
     }
 
-    fn opened(object: &[u8], encrypted: bool, key: Option<&Identities>) -> Result<Vec<u8>, String> {
+    fn opened(
+        object: &[u8],
+        encrypted: bool,
+        key: Option<&AgeIdentities>,
+    ) -> Result<Vec<u8>, String> {
         let mut bytes = Vec::new();
         let mut content =
             decode_object(object, encrypted, key).map_err(|error| error.to_string())?;
@@ -340,9 +344,9 @@ mod tests {
             "# both\r\n{}\r\n\r\n {} \r\n",
             pairs[0].0, pairs[1].0
         ));
-        let recipients = Recipients::read(public.path()).unwrap();
+        let recipients = AgeRecipients::read(public.path()).unwrap();
         let object = sealed(Some(&recipients));
-        let key = |index: usize| Identities::read(file(&pairs[index].1).path()).unwrap();
+        let key = |index: usize| AgeIdentities::read(file(&pairs[index].1).path()).unwrap();
         for index in [0, 1] {
             assert_eq!(
                 opened(&object, true, Some(&key(index))).unwrap().len(),
@@ -370,7 +374,7 @@ mod tests {
     fn wrong_kind_of_key_is_rejected() {
         let (public, private) = pair();
         let refused = |text: String| {
-            Recipients::read(file(text).path())
+            AgeRecipients::read(file(text).path())
                 .err()
                 .unwrap()
                 .to_string()
@@ -380,9 +384,9 @@ mod tests {
         assert!(refused("# nothing\n".into()).contains("no public key"));
         assert!(refused(format!("{public}x")).contains("line 1"));
         assert!(refused("ssh-ed25519 AAAA me@host".into()).contains("offsite keygen"));
-        let error = Identities::read(file(public).path()).err().unwrap();
+        let error = AgeIdentities::read(file(public).path()).err().unwrap();
         assert!(error.to_string().contains("requires the private key"));
-        let locked = Identities::read(file("age-encryption.org/v1\n-> scrypt x").path());
+        let locked = AgeIdentities::read(file("age-encryption.org/v1\n-> scrypt x").path());
         assert!(
             locked
                 .err()
@@ -400,7 +404,7 @@ mod tests {
             .flat_map(u16::to_le_bytes)
             .collect();
         for bytes in [utf16, format!("\u{feff}{public}").into_bytes()] {
-            assert!(Recipients::read(file(bytes).path()).is_ok());
+            assert!(AgeRecipients::read(file(bytes).path()).is_ok());
         }
     }
 }

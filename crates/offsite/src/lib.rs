@@ -8,25 +8,25 @@
 //! - [`store`], [`encryption`], [`signing`]: storage backends, encryption and signatures.
 //! - [`upload`], [`download`], [`prune`]: transfer and remove backups.
 //! - [`catalog`], [`select`]: list backups, and resolve `latest` across cluster histories.
-//! - [`bucket`], [`lifecycle`]: test a bucket, and generate its protection and lifecycle rules.
+//! - [`bucket`], [`lifecycle_rules`]: test a bucket, and generate its policies and rules.
 
 pub mod bucket;
+mod bucket_rule_names;
 pub mod catalog;
-pub mod decryption_marker;
+pub mod decryption_test_record;
 pub mod download;
 pub mod encryption;
 pub mod format;
-pub mod lifecycle;
+pub mod lifecycle_rules;
 mod mount_check;
-mod pack_state;
+pub mod pack_listing;
 pub mod prune;
-pub mod remote_packs;
-mod rule_name;
 pub mod select;
 pub mod signing;
 pub mod store;
 pub mod upload;
 pub mod upload_error;
 mod upload_state;
+mod uploaded_pack;
 
 pub use upload_state::LastUpload;

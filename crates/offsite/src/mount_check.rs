@@ -17,46 +17,46 @@ const MAX_PATH_BYTES: u64 = 16 << 10;
 /// Fails if the destination's filesystem was unmounted since the last upload. `state` is the
 /// destination's state directory.
 pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), UploadError> {
-    let Some(place) = store.directory() else {
+    let Some(dir) = store.directory() else {
         return Ok(());
     };
     // The store reports a better error for an unreadable destination.
-    let Ok(now) = find_mount_point(place) else {
+    let Ok(current) = find_mount_point(dir) else {
         return Ok(());
     };
     let file = state.join(FILE);
-    let before = read_small(&file, MAX_PATH_BYTES).ok();
-    let before = before.map(|bytes| PathBuf::from(std::ffi::OsString::from_vec(bytes)));
-    if before.as_ref() == Some(&now) {
+    let previous = read_small(&file, MAX_PATH_BYTES).ok();
+    let previous = previous.map(|bytes| PathBuf::from(std::ffi::OsString::from_vec(bytes)));
+    if previous.as_ref() == Some(&current) {
         return Ok(());
     }
-    if let Some(mount) = before.filter(|before| before.starts_with(&now)) {
+    if let Some(mount) = previous.filter(|previous| previous.starts_with(&current)) {
         return Err(UploadError::NotMounted {
             store: store.name(),
             mount,
             file,
         });
     }
-    let written = durable_file::replace(&file, now.as_os_str().as_bytes());
+    let written = durable_file::replace(&file, current.as_os_str().as_bytes());
     written.map_err(|source| UploadError::State {
         dir: state.into(),
         source,
     })
 }
 
-fn find_mount_point(place: &Path) -> io::Result<PathBuf> {
-    let place = place.canonicalize()?;
-    let device = place.metadata()?.dev();
+fn find_mount_point(path: &Path) -> io::Result<PathBuf> {
+    let path = path.canonicalize()?;
+    let device = path.metadata()?.dev();
     let is_same = |dir: &&Path| dir.metadata().is_ok_and(|dir| dir.dev() == device);
-    let highest = place.ancestors().take_while(is_same).last();
-    Ok(highest.unwrap_or(&place).into())
+    let highest = path.ancestors().take_while(is_same).last();
+    Ok(highest.unwrap_or(&path).into())
 }
 
 /// Returns whether the store shares a filesystem with the node's backups or its root directory.
 pub(crate) fn is_on_node(store: &dyn Store, backups: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    let place = store.directory().and_then(device);
-    place.is_some() && [device(backups), device(Path::new("/"))].contains(&place)
+    let store_device = store.directory().and_then(device);
+    store_device.is_some() && [device(backups), device(Path::new("/"))].contains(&store_device)
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use crate::catalog::creation_times::{estimate_creation_times, latest_trusted_tim
 use crate::catalog::filter::{OffsiteFilter, list_clusters};
 use crate::catalog::restorability::load_pack_references;
 use crate::format::{
-    CompanionObject, Lineage, OffsiteKey, ROOT, RequiredPacks, RetentionClass, prunable_objects,
+    OffsiteObjectKey, ROOT, RequiredPacks, RetentionClass, SidecarObjectKind, UploadLineage,
+    prunable_objects,
 };
 use crate::store::{Store, StoreError};
 use jiff::{SignedDuration, Timestamp};
@@ -76,7 +77,7 @@ pub fn prune(
 /// newest backup bounds the time. Inactive nodes keep their backups anyway.
 fn trusted_now(
     store: &dyn Store,
-    manifests: &[(&OffsiteKey, Option<Timestamp>)],
+    manifests: &[(&OffsiteObjectKey, Option<Timestamp>)],
     forget: bool,
 ) -> Timestamp {
     if let Some((theirs, _)) = store.clock() {
@@ -99,7 +100,7 @@ fn prune_cluster(
     let mut sizes = HashMap::new();
     let mut keys = Vec::new();
     let mut written = HashMap::new();
-    let mut beside: BTreeMap<OffsiteKey, Vec<String>> = BTreeMap::new();
+    let mut beside: BTreeMap<OffsiteObjectKey, Vec<String>> = BTreeMap::new();
     for class in RetentionClass::ALL {
         for kind in ["manifest", "data"] {
             let dir = format!("{ROOT}/{}/{kind}/{cluster:016x}", class.letter());
@@ -109,12 +110,12 @@ fn prune_cluster(
                 {
                     written.insert(found.name.clone(), at);
                 }
-                if let Some(key) = CompanionObject::parse_any_subject(&found.name)
-                    && whose.matches(&key.holder)
+                if let Some(key) = SidecarObjectKind::parse_any_subject(&found.name)
+                    && whose.matches(&key.lineage)
                 {
                     beside.entry(key).or_default().push(found.name);
-                } else if let Ok(key) = found.name.parse::<OffsiteKey>()
-                    && whose.matches(&key.holder)
+                } else if let Ok(key) = found.name.parse::<OffsiteObjectKey>()
+                    && whose.matches(&key.lineage)
                 {
                     sizes.insert(found.name, found.bytes);
                     keys.push(key);
@@ -123,20 +124,20 @@ fn prune_cluster(
         }
     }
     let marked = beside.values().flatten();
-    let marked = marked.filter_map(|name| CompanionObject::Damaged.parse_subject(name));
+    let marked = marked.filter_map(|name| SidecarObjectKind::Corrupt.parse_subject(name));
     let marked: BTreeSet<_> = marked.map(|key| key.relative_name()).collect();
     let unread = RefCell::new(HashMap::new());
-    let needed = |manifest: &OffsiteKey| {
+    let needed = |manifest: &OffsiteObjectKey| {
         // Genuine references precede their manifest. Later ones may be forged to get data pruned.
         let at = |name: &str| written.get(name).copied();
         let name = manifest.to_string();
-        let (own, beside) = (at(&name)?, at(&CompanionObject::Needs.name(&name))?);
+        let (own, beside) = (at(&name)?, at(&SidecarObjectKind::References.name(&name))?);
         if beside.duration_since(own) > MAX_REFERENCES_DELAY {
             return None;
         }
         let needs = match load_pack_references(store, manifest) {
             Err(error @ StoreError::Failed { .. }) => {
-                unread.borrow_mut().insert(manifest.holder.clone(), error);
+                unread.borrow_mut().insert(manifest.lineage.clone(), error);
                 None
             }
             read => read.ok()?,
@@ -157,13 +158,13 @@ fn prune_cluster(
     let manifests = manifests.map(|key| (key, written.get(&key.to_string()).copied()));
     let manifests: Vec<_> = manifests.collect();
     let now = trusted_now(store, &manifests, forget);
-    let made = estimate_creation_times(manifests, now);
-    let made = |key: &OffsiteKey| made.get(key).cloned().unwrap_or_default();
-    let mut expired = prunable_objects(&keys, &made, &needed, now, forget);
+    let created = estimate_creation_times(manifests, now);
+    let created = |key: &OffsiteObjectKey| created.get(key).cloned().unwrap_or_default();
+    let mut expired = prunable_objects(&keys, &created, &needed, now, forget);
     // The last backup of these lineages may be broken, so that an expired one must be retained.
-    for (holder, error) in unread.take() {
+    for (lineage, error) in unread.take() {
         let before = expired.len();
-        expired.retain(|key| key.holder != holder);
+        expired.retain(|key| key.lineage != lineage);
         if expired.len() < before {
             pruned.add_refusal((before - expired.len()) as u64, error);
         }
@@ -171,12 +172,12 @@ fn prune_cluster(
     // Delete manifests first, so that none is left without its packs. Objects that a policy still
     // protects come last.
     expired.sort_by_key(|key| (!key.is_manifest(), key.expires));
-    let mut protected: HashMap<&Lineage, Timestamp> = HashMap::new();
+    let mut protected: HashMap<&UploadLineage, Timestamp> = HashMap::new();
     let (removed_before, refused_before) = (pruned.removed, pruned.refused);
     let mut failures = 0;
     pruned.kept += keys.len() as u64;
     for key in expired {
-        let holds = protected.get(&key.holder);
+        let holds = protected.get(&key.lineage);
         if !key.is_manifest() && holds.is_some_and(|manifest| key.expires >= *manifest) {
             continue;
         }
@@ -197,7 +198,7 @@ fn prune_cluster(
                 }
                 if key.is_manifest() {
                     // The keys are sorted, so this manifest needs the oldest packs.
-                    protected.entry(&key.holder).or_insert(key.expires);
+                    protected.entry(&key.lineage).or_insert(key.expires);
                 }
                 continue;
             }

@@ -60,7 +60,7 @@ fn generate_key_file(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             durable_file::remove_file(&new)
         }
-        made => made,
+        result => result,
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
         );
         let (path, at_once) = (dir.path().join("new"), 8);
         std::fs::create_dir(&path).unwrap();
-        let made = std::thread::scope(|scope| {
+        let created = std::thread::scope(|scope| {
             let all: Vec<_> = (0..at_once)
                 .map(|_| {
                     scope.spawn(|| {
@@ -95,7 +95,7 @@ mod tests {
             let all = all.into_iter().map(|one| one.join().unwrap());
             all.collect::<std::collections::BTreeSet<_>>()
         });
-        assert_eq!(made.len(), 1);
+        assert_eq!(created.len(), 1);
         assert_eq!(path.read_dir().unwrap().count(), 1);
         std::fs::write(dir.path().join(FILE), "x").unwrap();
         let error = ManifestSigner::load_or_create(dir.path()).err().unwrap();

@@ -5,12 +5,12 @@
 //! bandwidth, but never yields a wrong backup.
 
 use crate::format::{
-    BackupPackRanges, CoveredPeriods, Lineage, LineageId, ObjectLoss, OffsiteKey, OffsiteRetention,
-    PackReferences, ReferencedPack, UNIT_BYTES, truncate_sha256,
+    BackupPackRanges, FilledRetentionPeriods, ObjectLossKind, OffsiteObjectKey, OffsiteRetention,
+    PackReferences, ReferencedPack, UNIT_BYTES, UploadLineage, UploadLineageId, truncate_sha256,
 };
-use crate::lifecycle::PrematureExpiryRule;
-use crate::pack_state::StoredPack;
+use crate::lifecycle_rules::PrematureExpiryRule;
 use crate::store::ObjectLockMode;
+use crate::uploaded_pack::StoredPack;
 use disk::durable_file;
 use disk::regular_file::{RegularFile, read_small};
 use jiff::Timestamp;
@@ -41,9 +41,9 @@ pub(crate) struct UnitHashKey(pub(crate) [u8; 32]);
 
 impl UnitHashKey {
     pub(crate) fn hash(&self, unit: &[u8]) -> UnitHash {
-        let whole = blake3::keyed_hash(&self.0, unit);
+        let full = blake3::keyed_hash(&self.0, unit);
         let mut hash = UNUSED;
-        for (to, from) in hash.iter_mut().zip(whole.as_bytes()) {
+        for (to, from) in hash.iter_mut().zip(full.as_bytes()) {
             *to = *from;
         }
         hash
@@ -72,7 +72,7 @@ pub struct LastUpload {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PendingManifest {
     pub(crate) copy: LastUpload,
-    pub(crate) marks: CoveredPeriods,
+    pub(crate) marks: FilledRetentionPeriods,
     /// Inclusive ranges of the referenced pack numbers. Older versions omit them.
     #[serde(default)]
     pub(crate) packs: Vec<(u32, u32)>,
@@ -94,7 +94,7 @@ pub(crate) struct TrackedBackup {
     /// Inclusive ranges of the referenced pack numbers.
     pub(crate) packs: Vec<(u32, u32)>,
     /// Why the backup is not restorable, and when that was detected.
-    pub(crate) lost: Option<(ObjectLoss, Timestamp)>,
+    pub(crate) lost: Option<(ObjectLossKind, Timestamp)>,
     /// Older versions omit this.
     #[serde(default)]
     pub(crate) object: Option<ManifestDigest>,
@@ -105,7 +105,7 @@ pub(crate) struct TrackedBackup {
 
 impl TrackedBackup {
     pub(crate) fn backed_up_at(&self) -> Option<Timestamp> {
-        parse_backup_time(&OffsiteKey::parse_relative(&self.manifest)?.into_backup_name()?)
+        parse_backup_time(&OffsiteObjectKey::parse_relative(&self.manifest)?.into_backup_name()?)
     }
 
     pub(crate) fn is_manifest_corrupt(&self) -> bool {
@@ -133,7 +133,7 @@ pub(crate) struct UploadState {
     hash_key: String,
     /// The fingerprint of the public keys. Changing them starts a new lineage with a full upload.
     pub(crate) recipients: String,
-    pub(crate) marks: CoveredPeriods,
+    pub(crate) marks: FilledRetentionPeriods,
     pub(crate) packs: BTreeMap<u32, StoredPack>,
     /// Unusable packs. Older versions ignore this field, so they do not use them either.
     #[serde(default)]
@@ -163,8 +163,8 @@ pub(crate) struct UploadState {
     pub(crate) writing: Option<PendingManifest>,
     pub(crate) last: Option<LastUpload>,
     /// The incarnation of the last upload, as recorded in its metadata.
-    #[serde(default)]
-    pub(crate) life: Option<String>,
+    #[serde(rename = "life", default)]
+    pub(crate) incarnation: Option<String>,
 }
 
 impl UploadState {
@@ -173,13 +173,13 @@ impl UploadState {
         cluster: u64,
         node: &str,
         recipients: &str,
-        lineage: Option<LineageId>,
+        lineage: Option<UploadLineageId>,
     ) -> io::Result<Self> {
         let mut hash_key = [0; 32];
         fill_random(&mut hash_key)?;
-        let LineageId(lineage) = match lineage {
+        let UploadLineageId(lineage) = match lineage {
             Some(lineage) => lineage,
-            None => LineageId(random_id()?),
+            None => UploadLineageId(random_id()?),
         };
         Ok(UploadState {
             version: VERSION,
@@ -211,8 +211,8 @@ impl UploadState {
         durable_file::replace(&dir.join(FILE), format!("{json}\n{hash}\n").as_bytes())
     }
 
-    pub(crate) fn holder(&self) -> Lineage {
-        Lineage::new(self.cluster, &self.node, LineageId(self.lineage))
+    pub(crate) fn lineage(&self) -> UploadLineage {
+        UploadLineage::new(self.cluster, &self.node, UploadLineageId(self.lineage))
     }
 
     pub(crate) fn belongs_to(&self, cluster: u64, node: &str, recipients: &str) -> bool {
@@ -267,16 +267,16 @@ impl UploadState {
             };
             (*number, needed)
         });
-        let made = self.copies.iter();
-        let made = made.map(|made| BackupPackRanges {
-            manifest: made.manifest.clone(),
-            packs: made.packs.clone(),
-            bytes: made.object.as_ref().map(|object| object.bytes),
-            sha256: made
+        let tracked = self.copies.iter();
+        let tracked = tracked.map(|tracked| BackupPackRanges {
+            manifest: tracked.manifest.clone(),
+            packs: tracked.packs.clone(),
+            bytes: tracked.object.as_ref().map(|object| object.bytes),
+            sha256: tracked
                 .object
                 .as_ref()
                 .map(|object| truncate_sha256(&object.sha256)),
-            is_damaged: made.is_manifest_corrupt(),
+            is_damaged: tracked.is_manifest_corrupt(),
         });
         let next = BackupPackRanges {
             manifest: next.copy.manifest.clone(),
@@ -287,7 +287,7 @@ impl UploadState {
             sha256: None,
             is_damaged: false,
         };
-        PackReferences::new(self.checked.read_at, packs.collect(), made.chain([next]))
+        PackReferences::new(self.checked.read_at, packs.collect(), tracked.chain([next]))
     }
 
     /// Returns the packs that a new manifest may reference: they must last at least as long and be
@@ -298,9 +298,9 @@ impl UploadState {
         lock: ObjectLockMode,
         keep: OffsiteRetention,
     ) -> HashSet<u32> {
-        let lasts =
+        let is_reusable =
             |pack: &StoredPack| pack.lock >= lock && pack.retained_until(keep) >= Some(expires);
-        let packs = self.packs.iter().filter(|(_, pack)| lasts(pack));
+        let packs = self.packs.iter().filter(|(_, pack)| is_reusable(pack));
         packs.map(|(number, _)| *number).collect()
     }
 
@@ -309,7 +309,7 @@ impl UploadState {
     pub(crate) fn begin_lock(&mut self, lock: ObjectLockMode) {
         let mut sent = self.packs.values().chain(self.lost.values());
         if lock > ObjectLockMode::None && sent.all(|pack| pack.lock < lock) {
-            self.marks = CoveredPeriods::default();
+            self.marks = FilledRetentionPeriods::default();
         }
     }
 
@@ -350,21 +350,21 @@ pub(crate) fn random_id() -> io::Result<u64> {
 pub(crate) struct UnitEntry {
     pub(crate) hash: UnitHash,
     pub(crate) pack: u32,
-    pub(crate) place: u32,
+    pub(crate) offset: u32,
 }
 
 impl UnitEntry {
     pub(crate) const UNUSED: UnitEntry = UnitEntry {
         hash: UNUSED,
         pack: 0,
-        place: 0,
+        offset: 0,
     };
 
     fn bytes(&self) -> [u8; ENTRY_BYTES] {
         let parts = [
             &self.hash[..],
             &self.pack.to_le_bytes(),
-            &self.place.to_le_bytes(),
+            &self.offset.to_le_bytes(),
         ];
         let mut bytes = [0; ENTRY_BYTES];
         for (to, from) in bytes.iter_mut().zip(parts.into_iter().flatten()) {
@@ -375,12 +375,12 @@ impl UnitEntry {
 
     fn parse(bytes: &[u8; ENTRY_BYTES]) -> Self {
         let (hash, rest) = bytes.split_first_chunk().unwrap_or((&UNUSED, &[]));
-        let (pack, place) = rest.split_first_chunk().unwrap_or((&[0; 4], &[]));
-        let place = place.first_chunk().unwrap_or(&[0; 4]);
+        let (pack, offset) = rest.split_first_chunk().unwrap_or((&[0; 4], &[]));
+        let offset = offset.first_chunk().unwrap_or(&[0; 4]);
         UnitEntry {
             hash: *hash,
             pack: u32::from_le_bytes(*pack),
-            place: u32::from_le_bytes(*place),
+            offset: u32::from_le_bytes(*offset),
         }
     }
 }
@@ -397,11 +397,11 @@ impl UnitEntryReader {
 
     /// Returns the entries of the next unit.
     pub(crate) fn next(&mut self) -> [Option<UnitEntry>; 2] {
-        self.0.each_mut().map(|known| {
+        self.0.each_mut().map(|reader| {
             let mut bytes = [0; ENTRY_BYTES];
-            let read = known.as_mut().map(|file| file.read_exact(&mut bytes));
+            let read = reader.as_mut().map(|file| file.read_exact(&mut bytes));
             if !matches!(read, Some(Ok(()))) {
-                *known = None;
+                *reader = None;
                 return None;
             }
             Some(UnitEntry::parse(&bytes))
@@ -418,8 +418,8 @@ fn open(dir: &Path, file: &UnitsFile) -> Option<io::Take<BufReader<RegularFile>>
     // A corrupt entry would put the wrong page into a backup.
     let mut hasher = blake3::Hasher::new();
     let read = io::copy(&mut reader()?, &mut hasher).ok()?;
-    let is_whole = read == bytes && hasher.finalize().to_hex().as_str() == file.blake3;
-    is_whole.then(reader).flatten()
+    let is_intact = read == bytes && hasher.finalize().to_hex().as_str() == file.blake3;
+    is_intact.then(reader).flatten()
 }
 
 pub(crate) struct UnitEntryWriter {
@@ -482,7 +482,7 @@ mod tests {
         UnitEntry {
             hash: [number; 16],
             pack: number.into(),
-            place: 7,
+            offset: 7,
         }
     }
 
@@ -501,18 +501,18 @@ mod tests {
         state.files.insert("snapshot".into(), file.clone());
         state.write(dir.path()).unwrap();
         let state = UploadState::read(dir.path()).unwrap();
-        let known = |role| {
-            let mut known = UnitEntryReader::open(&state, dir.path(), role);
-            let all = std::iter::from_fn(|| known.next().into_iter().flatten().next());
+        let reader = |role| {
+            let mut reader = UnitEntryReader::open(&state, dir.path(), role);
+            let all = std::iter::from_fn(|| reader.next().into_iter().flatten().next());
             all.collect::<Vec<_>>()
         };
-        assert_eq!(known("snapshot"), (1..=100).map(entry).collect::<Vec<_>>());
-        assert_eq!(known("archive"), []);
+        assert_eq!(reader("snapshot"), (1..=100).map(entry).collect::<Vec<_>>());
+        assert_eq!(reader("archive"), []);
         let path = dir.path().join(&file.file);
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[50] ^= 1;
         std::fs::write(&path, bytes).unwrap();
-        assert_eq!(known("snapshot"), []);
+        assert_eq!(reader("snapshot"), []);
         state.remove_stale_unit_files(dir.path()).unwrap();
         assert!(path.exists());
         UploadState::new(1, "node-1", "", None)
@@ -530,9 +530,9 @@ mod tests {
             .write(dir.path())
             .unwrap();
         let path = dir.path().join(FILE);
-        let whole = std::fs::read(&path).unwrap();
-        for at in 0..whole.len() - 1 {
-            let mut changed = whole.clone();
+        let full = std::fs::read(&path).unwrap();
+        for at in 0..full.len() - 1 {
+            let mut changed = full.clone();
             changed[at] ^= 1;
             std::fs::write(&path, changed).unwrap();
             assert_eq!(UploadState::read(dir.path()), None, "byte {at}");
@@ -543,9 +543,9 @@ mod tests {
     fn pack_is_reused_only_if_it_outlives_the_manifest() {
         let mut state = UploadState::new(1, "node-1", "", None).unwrap();
         let expires: Timestamp = "2027-01-02T15:04:05Z".parse().unwrap();
-        let key = OffsiteKey {
+        let key = OffsiteObjectKey {
             class: crate::format::RetentionClass::Hour,
-            holder: state.holder(),
+            lineage: state.lineage(),
             expires,
             kind: crate::format::OffsiteObjectKind::Pack { id: 1 },
             encrypted: true,

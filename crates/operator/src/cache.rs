@@ -1,12 +1,12 @@
 //! Caches the cluster's objects, with one watch per resource. Controllers query the API server
 //! directly only for unwatched objects, and before they delete something.
 
-use crate::state::SharedOperatorState;
+use crate::metrics_state::SharedMetricsState;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup, NodeBackup};
-use cluster_client::lenient_decode::Lenient;
-use cluster_client::names::is_control_plane;
-use cluster_client::names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP};
+use cluster_client::lenient_decode::MaybeParsed;
+use cluster_client::object_names::is_control_plane;
+use cluster_client::object_names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP};
 use cluster_client::watch::backoff::WatchErrorLog;
 use cluster_client::watch::watch_objects;
 use futures::{Stream, StreamExt};
@@ -59,7 +59,7 @@ impl Cache {
         client: &Client,
         namespace: &str,
         group: ApiGroup,
-        state: &Arc<SharedOperatorState>,
+        state: &Arc<SharedMetricsState>,
         tasks: &mut JoinSet<()>,
     ) -> Arc<Cache> {
         let changes = watch::Sender::new(0);
@@ -221,10 +221,10 @@ impl<K, S> WatchEventStream<K> for S where
 
 /// Drops and reports objects that failed to deserialize.
 fn filter_readable<K: Watched>(
-    event: watcher::Event<Lenient<K>>,
-    state: &SharedOperatorState,
+    event: watcher::Event<MaybeParsed<K>>,
+    state: &SharedMetricsState,
 ) -> Option<watcher::Event<K>> {
-    let read_object = |object: Lenient<K>| {
+    let read_object = |object: MaybeParsed<K>| {
         state.set_readable(
             &K::kind(&K::DynamicType::default()),
             &object.name_any(),
@@ -238,8 +238,8 @@ fn filter_readable<K: Watched>(
         watcher::Event::InitDone => watcher::Event::InitDone,
         watcher::Event::Apply(object) => watcher::Event::Apply(read_object(object)?),
         watcher::Event::Delete(object) => {
-            let of = K::DynamicType::default();
-            state.set_readable(&K::kind(&of), &object.name_any(), None);
+            let dynamic_type = K::DynamicType::default();
+            state.set_readable(&K::kind(&dynamic_type), &object.name_any(), None);
             watcher::Event::Delete(object.object.ok()?)
         }
     })
@@ -247,7 +247,7 @@ fn filter_readable<K: Watched>(
 
 struct WatchStarter<'k> {
     changes: &'k watch::Sender<u64>,
-    state: &'k Arc<SharedOperatorState>,
+    state: &'k Arc<SharedMetricsState>,
     tasks: &'k mut JoinSet<()>,
 }
 
@@ -260,7 +260,7 @@ impl WatchStarter<'_> {
     /// the controllers.
     fn start_watch<K: Watched>(
         &mut self,
-        stream: impl WatchEventStream<Lenient<K>>,
+        stream: impl WatchEventStream<MaybeParsed<K>>,
         is_change: fn(&K, &K) -> bool,
     ) -> Store<K> {
         let (store, mut writer) = reflector::store();
@@ -287,9 +287,9 @@ impl WatchStarter<'_> {
                 let is_listing =
                     matches!(event, watcher::Event::Init | watcher::Event::InitApply(_));
                 let is_unchanged = match &event {
-                    watcher::Event::Apply(now) => {
-                        let before = cached.get(&ObjectRef::from_obj(now));
-                        before.is_some_and(|before| !is_change(&before, now))
+                    watcher::Event::Apply(current) => {
+                        let before = cached.get(&ObjectRef::from_obj(current));
+                        before.is_some_and(|before| !is_change(&before, current))
                     }
                     _ => false,
                 };
@@ -310,7 +310,7 @@ impl WatchStarter<'_> {
     /// updates do not wake them.
     fn watch_nodes(
         &mut self,
-        stream: impl WatchEventStream<Lenient<PartialObjectMeta<Node>>>,
+        stream: impl WatchEventStream<MaybeParsed<PartialObjectMeta<Node>>>,
     ) -> Store<PartialObjectMeta<Node>> {
         let reduced = stream.modify(|node| {
             let metadata = node.meta_mut();
@@ -320,11 +320,13 @@ impl WatchStarter<'_> {
                 annotations.retain(|name, _| name == RKE2_FLAGS);
             }
         });
-        self.start_watch(reduced, |before, now| before.metadata != now.metadata)
+        self.start_watch(reduced, |before, current| {
+            before.metadata != current.metadata
+        })
     }
 
     /// Caches objects without `managedFields`, which would take half of the memory.
-    fn watch<K: Watched>(&mut self, api: Api<Lenient<K>>, config: watcher::Config) -> Store<K> {
+    fn watch<K: Watched>(&mut self, api: Api<MaybeParsed<K>>, config: watcher::Config) -> Store<K> {
         let stream = watch_objects(api, config);
         let reduced = stream.modify(|object| object.managed_fields_mut().clear());
         self.start_watch(reduced, always_changed)
@@ -337,7 +339,11 @@ mod tests {
     use futures::stream;
     use serde_json::{Value, json};
 
-    fn node(version: u32, labels: &Value, annotations: &Value) -> Lenient<PartialObjectMeta<Node>> {
+    fn node(
+        version: u32,
+        labels: &Value,
+        annotations: &Value,
+    ) -> MaybeParsed<PartialObjectMeta<Node>> {
         let metadata = json!({
             "name": "a",
             "resourceVersion": version.to_string(),
@@ -350,7 +356,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_relevant_node_changes_wake_controllers() {
-        let changes_after = async |events: Vec<Lenient<PartialObjectMeta<Node>>>| {
+        let changes_after = async |events: Vec<MaybeParsed<PartialObjectMeta<Node>>>| {
             let changes = watch::Sender::new(0);
             let state = Arc::default();
             let mut tasks = JoinSet::new();

@@ -1,15 +1,15 @@
 //! Holds the state that all controllers share. All their API writes go through it.
 
 use crate::cache::Cache;
+use crate::metrics_state::SharedMetricsState;
 use crate::options::OperatorOptions;
-use crate::state::SharedOperatorState;
 use cluster_api::conditions::ConditionType;
 use cluster_api::resources::Backup;
 use cluster_client::cluster_info::ClusterInfo;
 use cluster_client::error::ignore_not_found;
-use cluster_client::lease::Lease;
-use cluster_client::names::{FIELD_MANAGER, STATE_CONFIG_MAP};
-use cluster_client::node_layout::HostAccess;
+use cluster_client::host_mounts::PodHostAccess;
+use cluster_client::leader_election::LeaderLease;
+use cluster_client::object_names::{FIELD_MANAGER, STATE_CONFIG_MAP};
 use cluster_client::status::conditions::{ConditionUpdate, find_condition};
 use cluster_client::status::events::EventPublisher;
 use jiff::Timestamp;
@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::{Client, Resource, ResourceExt};
-use platform::NodeLayout;
+use platform::NodeFileLayout;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::collections::HashMap;
@@ -29,14 +29,14 @@ pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) options: OperatorOptions,
     pub(crate) cluster: ClusterInfo,
-    lease: Arc<Lease>,
+    lease: Arc<LeaderLease>,
     pub(crate) events: EventPublisher,
-    pub(crate) state: Arc<SharedOperatorState>,
+    pub(crate) state: Arc<SharedMetricsState>,
     /// Whether the `Backup` CRD is upstream's, which has no conditions. Writing them would only
     /// wake every watcher.
     conditions_unsupported: AtomicBool,
     /// The last reported state by object and condition, for when the CRD cannot store it.
-    last_said: Mutex<HashMap<String, (bool, String)>>,
+    last_published: Mutex<HashMap<String, (bool, String)>>,
 }
 
 /// Status fields that a field manager applies to a `Backup` along with its condition.
@@ -52,8 +52,8 @@ impl Context {
         client: Client,
         options: OperatorOptions,
         cluster: ClusterInfo,
-        lease: Arc<Lease>,
-        state: Arc<SharedOperatorState>,
+        lease: Arc<LeaderLease>,
+        state: Arc<SharedMetricsState>,
     ) -> Self {
         let events = EventPublisher::new(&client, FIELD_MANAGER, &options.identity, "Reconcile");
         Context {
@@ -64,16 +64,16 @@ impl Context {
             events,
             state,
             conditions_unsupported: AtomicBool::new(false),
-            last_said: Mutex::default(),
+            last_published: Mutex::default(),
         }
     }
 
     /// Returns what pods can read on nodes with this layout label, or with none.
-    pub(crate) fn access(&self, cache: &Cache, label: Option<NodeLayout>) -> HostAccess {
+    pub(crate) fn access(&self, cache: &Cache, label: Option<NodeFileLayout>) -> PodHostAccess {
         let layout = label.or(self.options.layout);
         let layout = layout.unwrap_or(self.cluster.layout);
-        let etcd_has_a_user = self.cluster.etcd_has_a_user || cache.has_hardened_node();
-        HostAccess::new(layout, label.is_some(), etcd_has_a_user)
+        let has_etcd_user = self.cluster.has_etcd_user || cache.has_hardened_node();
+        PodHostAccess::new(layout, label.is_some(), has_etcd_user)
     }
 
     /// Sends a write request if this replica holds the lease. All writes use this function.
@@ -112,11 +112,11 @@ impl Context {
                 let named = ListParams::default().fields(&format!("metadata.name={name}"));
                 let live = api.list_metadata(&named).await?;
                 let mut owners = live.iter().flat_map(ResourceExt::owner_references);
-                let wanted = object.owner_references();
-                if !owners.any(|owner| owner.kind == "Backup" && !wanted.contains(owner)) {
+                let desired = object.owner_references();
+                if !owners.any(|owner| owner.kind == "Backup" && !desired.contains(owner)) {
                     return Err(kube::Error::Api(status));
                 }
-                let owners = Patch::Merge(json!({"metadata": {"ownerReferences": wanted}}));
+                let owners = Patch::Merge(json!({"metadata": {"ownerReferences": desired}}));
                 self.write(api.patch(&name, &PatchParams::default(), &owners))
                     .await?;
                 self.write(api.patch(&name, &params, &patch)).await?;
@@ -146,13 +146,13 @@ impl Context {
         backup: &Backup,
         manager: &str,
         update: &ConditionUpdate,
-        others: ExtraStatusFields,
+        extra: ExtraStatusFields,
     ) -> Result<(), kube::Error> {
         let conditions = backup.status.iter().flat_map(|status| &status.conditions);
         let before = find_condition(conditions, update.type_.name());
         let generation = backup.metadata.generation;
         let is_unchanged = update.is_unchanged(before, generation);
-        if is_unchanged && !others.have_changed {
+        if is_unchanged && !extra.have_changed {
             return Ok(());
         }
         // The `ApiNotSupported` event goes on the CRD, as it is needed even without a `Backup`.
@@ -161,7 +161,7 @@ impl Context {
             self.publish_condition_event(&object, before, update).await;
         }
         let condition = update.to_condition(before, generation, Timestamp::now());
-        let mut status = others.values;
+        let mut status = extra.values;
         status.insert("conditions".into(), json!([condition]));
         self.patch_backup_status(&backup.name_any(), manager, &condition.type_, status)
             .await
@@ -205,27 +205,27 @@ impl Context {
         before: Option<&Condition>,
         update: &ConditionUpdate,
     ) {
-        let mut was = before.is_some_and(|before| before.status == "True");
+        let mut was_true = before.is_some_and(|before| before.status == "True");
         let ConditionUpdate {
             reason, message, ..
         } = update;
         if self.conditions_unsupported.load(Ordering::Relaxed) {
-            let of = format!("{:?} {}", object.name, update.type_.name());
-            let now = (update.is_true, message.clone());
-            let mut all = self
-                .last_said
+            let key = format!("{:?} {}", object.name, update.type_.name());
+            let current = (update.is_true, message.clone());
+            let mut published = self
+                .last_published
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            let last = all.insert(of, now.clone());
-            if last.as_ref() == Some(&now) {
+            let last = published.insert(key, current.clone());
+            if last.as_ref() == Some(&current) {
                 return;
             }
-            was = last.is_some_and(|(was, _)| was);
+            was_true = last.is_some_and(|(was_true, _)| was_true);
         }
         if update.is_true {
             tracing::warn!(object = object.name, reason = reason.name(), "{message}");
             self.events.warning(object, *reason, message).await;
-        } else if was {
+        } else if was_true {
             tracing::info!(object = object.name, reason = reason.name(), "{message}");
             self.events.normal(object, *reason, message).await;
         }

@@ -12,14 +12,14 @@ use tower_service::Service;
 /// Answers reads and status writes by path, and echoes any other write. Watches never respond.
 #[derive(Clone)]
 pub(crate) struct FakeApiServer {
-    answer: fn(&str) -> Option<serde_json::Value>,
-    asked: Arc<Mutex<Vec<String>>>,
+    respond: fn(&str) -> Option<serde_json::Value>,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl FakeApiServer {
-    pub(crate) fn new(answer: fn(&str) -> Option<serde_json::Value>) -> Self {
-        let asked = Arc::default();
-        FakeApiServer { answer, asked }
+    pub(crate) fn new(respond: fn(&str) -> Option<serde_json::Value>) -> Self {
+        let requests = Arc::default();
+        FakeApiServer { respond, requests }
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -28,7 +28,7 @@ impl FakeApiServer {
 
     /// Returns the method and path of every request so far.
     pub(crate) fn requests(&self) -> Vec<String> {
-        self.asked.lock().unwrap().clone()
+        self.requests.lock().unwrap().clone()
     }
 }
 
@@ -48,15 +48,18 @@ impl Service<Request<Body>> for FakeApiServer {
             .query()
             .unwrap_or_default()
             .contains("watch=true");
-        self.asked.lock().unwrap().push(format!("{method} {path}"));
-        let answer = (self.answer)(&path);
+        self.requests
+            .lock()
+            .unwrap()
+            .push(format!("{method} {path}"));
+        let response = (self.respond)(&path);
         let is_read = method == Method::GET || path.ends_with("/status");
         async move {
             if is_watch {
                 std::future::pending::<()>().await;
             }
-            let (code, body) = match (is_read, answer) {
-                (true, Some(found)) => (200, Body::from(found.to_string().into_bytes())),
+            let (code, body) = match (is_read, response) {
+                (true, Some(object)) => (200, Body::from(object.to_string().into_bytes())),
                 (true, None) => {
                     let status =
                         r#"{"status":"Failure","message":"","reason":"NotFound","code":404}"#;

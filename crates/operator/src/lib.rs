@@ -11,11 +11,11 @@
 //! - [`run`]: waits for the cluster and the Lease, then runs the controllers.
 //! - `cache`: watches the cluster's objects.
 //! - `controllers`: the controllers and their pure planning functions.
-//! - `objects`: builds DaemonSets, CronJobs, Jobs and StatefulSets.
+//! - `workloads`: builds DaemonSets, CronJobs, Jobs and StatefulSets.
 //! - [`install`]: manifests, CRDs, admission policies and alerts.
-//! - [`requests`]: on-demand backups.
+//! - [`request_backup`]: on-demand backups.
 //! - [`export`]: downloads a backup from a node or its volume.
-//! - `volume_reader`: reads the backup volume of a lost node.
+//! - `volume_reader_pod`: reads the backup volume of a lost node.
 
 mod cache;
 mod context;
@@ -24,9 +24,9 @@ pub mod export;
 #[cfg(test)]
 mod fake_api_server;
 pub mod install;
-mod objects;
+pub mod metrics_state;
 pub mod options;
-pub mod requests;
+pub mod request_backup;
 pub mod run;
-pub mod state;
-mod volume_reader;
+mod volume_reader_pod;
+mod workloads;

@@ -1,7 +1,7 @@
 //! Defines the operator's options and controller names.
 
 use cluster_api::annotations::placement::StorageMode;
-use platform::NodeLayout;
+use platform::NodeFileLayout;
 use std::collections::BTreeSet;
 
 /// The settings from the flags of `etcd-lifeboat operator`.
@@ -13,9 +13,9 @@ pub struct OperatorOptions {
     pub automated_backup: bool,
     /// The name of this replica in the Lease.
     pub identity: String,
-    pub controllers: ControllerSet,
+    pub controllers: EnabledControllers,
     /// The node layout, or `None` to derive it from the platform.
-    pub layout: Option<NodeLayout>,
+    pub layout: Option<NodeFileLayout>,
     /// Additional host directories to mount for the control-plane archive.
     pub node_directories: Vec<String>,
     /// Additional flags for the backup servers, for tests.
@@ -44,13 +44,13 @@ pub(crate) const VOLUMES: &str = "volumes";
 pub(crate) const FRESHNESS: &str = "freshness";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ControllerSet(BTreeSet<&'static str>);
+pub struct EnabledControllers(BTreeSet<&'static str>);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct UnknownController(String);
 
-impl ControllerSet {
+impl EnabledControllers {
     /// The names of all controllers, as used in `--controllers`, logs and metrics.
     pub const NAMES: [&'static str; 6] = [
         DEFAULT_BACKUP,
@@ -63,21 +63,21 @@ impl ControllerSet {
 
     #[must_use]
     pub fn all() -> Self {
-        ControllerSet(Self::NAMES.into_iter().collect())
+        EnabledControllers(Self::NAMES.into_iter().collect())
     }
 
     /// Parses a list as kube-controller-manager does: `*` enables all, and `-NAME` disables one.
     pub fn parse(list: &str) -> Result<Self, UnknownController> {
-        let mut chosen = BTreeSet::new();
-        let mut without = BTreeSet::new();
+        let mut enabled = BTreeSet::new();
+        let mut disabled = BTreeSet::new();
         for word in list
             .split(',')
             .map(str::trim)
             .filter(|word| !word.is_empty())
         {
             let (name, set) = match word.strip_prefix('-') {
-                Some(name) => (name, &mut without),
-                None => (word, &mut chosen),
+                Some(name) => (name, &mut disabled),
+                None => (word, &mut enabled),
             };
             match Self::NAMES.into_iter().find(|known| *known == name) {
                 Some(known) => drop(set.insert(known)),
@@ -91,7 +91,7 @@ impl ControllerSet {
                 }
             }
         }
-        Ok(ControllerSet(&chosen - &without))
+        Ok(EnabledControllers(&enabled - &disabled))
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
@@ -105,14 +105,14 @@ mod tests {
 
     #[test]
     fn parses_controller_manager_syntax() {
-        let chosen = |list| ControllerSet::parse(list).map(|chosen| chosen.0);
-        assert_eq!(chosen("*"), Ok(ControllerSet::all().0));
-        assert_eq!(chosen("*,-freshness").map(|chosen| chosen.len()), Ok(5));
+        let enabled = |list| EnabledControllers::parse(list).map(|enabled| enabled.0);
+        assert_eq!(enabled("*"), Ok(EnabledControllers::all().0));
+        assert_eq!(enabled("*,-freshness").map(|enabled| enabled.len()), Ok(5));
         assert_eq!(
-            chosen("backup, backup-removal").map(|chosen| chosen.len()),
+            enabled("backup, backup-removal").map(|enabled| enabled.len()),
             Ok(2)
         );
-        let problem = chosen("freshnes").unwrap_err().to_string();
+        let problem = enabled("freshnes").unwrap_err().to_string();
         assert!(
             problem.contains(r#"expected "*" (all) or one of default-backup"#),
             "{problem}"

@@ -2,19 +2,19 @@
 
 use crate::cache::Cache;
 use crate::context::Context;
+use crate::controllers::{crd_problems, openshift_settings_sync};
 use crate::controllers::{
-    backup_removal, default_backup, etcd_backup, freshness, ignored_objects, periodic_backup,
-    saved_backups, volumes,
+    default_backup, etcd_backup, etcd_backup_cleanup, freshness, periodic_backup,
+    saved_backup_settings, volume_provisioning, wrong_api_group,
 };
-use crate::controllers::{crd_problems, mirrored_backups};
 use crate::install::crds;
+use crate::metrics_state::SharedMetricsState;
 use crate::options::{self, OperatorOptions};
-use crate::state::SharedOperatorState;
 use cluster_api::api_group::ApiGroup;
 use cluster_client::api_error_message;
 use cluster_client::cluster_info;
 use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::lease::Lease;
+use cluster_client::leader_election::LeaderLease;
 use cluster_client::operator_namespace;
 use kube::Client;
 use platform::Platform;
@@ -42,7 +42,7 @@ const OTHER_OPERATOR_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Retries an essential request until it succeeds. Exiting during an API server outage would make
 /// the kubelet delay the restart by minutes.
-async fn retry_until_success<T, F>(what: &str, attempt: impl Fn() -> F) -> T
+async fn retry_until_success<T, F>(action: &str, attempt: impl Fn() -> F) -> T
 where
     F: Future<Output = Result<T, kube::Error>>,
 {
@@ -50,11 +50,11 @@ where
     let mut reported = String::new();
     loop {
         let problem = match attempt().await {
-            Ok(done) => return done,
+            Ok(value) => return value,
             Err(error) => api_error_message(&error),
         };
         if problem != reported {
-            tracing::warn!("cannot {what}: {problem}; retrying");
+            tracing::warn!("cannot {action}: {problem}; retrying");
             reported = problem;
         }
         tokio::time::sleep(delay).await;
@@ -78,7 +78,7 @@ async fn wait_for_panic(tasks: &mut JoinSet<()>) {
 pub async fn run(
     client: Client,
     options: OperatorOptions,
-    state: Arc<SharedOperatorState>,
+    state: Arc<SharedMetricsState>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), OperatorError> {
     let mut stop = pin!(stop);
@@ -90,9 +90,9 @@ pub async fn run(
     state.update(|state| state.leader = true);
     let context = Arc::new(Context::new(client, options, cluster, lease.clone(), state));
     tokio::select! {
-        lost = lease.renew_until_lost() => Err(OperatorError::LeaseLost(lost)),
+        reason = lease.renew_until_lost() => Err(OperatorError::LeaseLost(reason)),
         () = cluster_info::wait_for_change(&context.client, &context.cluster) => Err(OperatorError::ClusterChanged),
-        ended = run_controllers(context.clone()) => ended,
+        result = run_controllers(context.clone()) => result,
         () = &mut stop => {
             lease.release().await;
             Ok(())
@@ -130,7 +130,7 @@ async fn wait_until_active_installation(client: &Client) -> ClusterInfo {
 async fn wait_for_lease(
     client: &Client,
     options: &OperatorOptions,
-) -> Result<(ClusterInfo, Arc<Lease>), OperatorError> {
+) -> Result<(ClusterInfo, Arc<LeaderLease>), OperatorError> {
     let cluster = wait_until_active_installation(client).await;
     tracing::info!(
         namespace = cluster.namespace,
@@ -144,7 +144,8 @@ async fn wait_for_lease(
         tracing::warn!("{}", cluster_info::EXTERNAL_CONTROL_PLANE_MESSAGE);
         return pending().await;
     }
-    let lease = Lease::acquire(client, &cluster.namespace, &options.identity, cluster.group).await;
+    let lease =
+        LeaderLease::acquire(client, &cluster.namespace, &options.identity, cluster.group).await;
     // Acquiring the lease may have taken days, and stale information must not decide which CRDs are
     // created.
     let read = || cluster_info::read_cluster_info(client);
@@ -158,15 +159,15 @@ async fn wait_for_lease(
 async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     let apply = || context.write(crds::apply_crds(&context.client, &context.cluster));
     retry_until_success("create the CRDs", apply).await;
-    let restore = || saved_backups::restore(&context);
+    let restore = || saved_backup_settings::restore(&context);
     retry_until_success("recreate Backups from their saved settings", restore).await;
     let is_own_group = context.cluster.group == ApiGroup::Lifeboat;
     if is_own_group {
         let mark = || context.write(crds::mark_own_group(&context.client));
         retry_until_success("mark the API group as in use", mark).await;
     }
-    let chosen = context.options.controllers.clone();
-    let evaluates = chosen.contains(options::FRESHNESS);
+    let enabled = context.options.controllers.clone();
+    let evaluates = enabled.contains(options::FRESHNESS);
     context.state.update(|state| state.evaluates = evaluates);
     // Aborted with the lease, like the controllers.
     let mut watches = JoinSet::new();
@@ -179,26 +180,26 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     );
     let mut tasks = JoinSet::new();
     tasks.spawn(crd_problems::run(context.clone(), cache.clone()));
-    tasks.spawn(ignored_objects::run(context.clone()));
-    tasks.spawn(saved_backups::run(context.clone(), cache.clone()));
+    tasks.spawn(wrong_api_group::run(context.clone()));
+    tasks.spawn(saved_backup_settings::run(context.clone(), cache.clone()));
     if is_own_group && context.cluster.platform == Platform::OpenShift {
-        tasks.spawn(mirrored_backups::run(context.clone(), cache.clone()));
+        tasks.spawn(openshift_settings_sync::run(context.clone(), cache.clone()));
     }
-    if chosen.contains(options::DEFAULT_BACKUP) {
+    if enabled.contains(options::DEFAULT_BACKUP) {
         tasks.spawn(default_backup::run(context.clone(), cache.clone()));
     }
-    if chosen.contains(options::PERIODIC_BACKUP) {
+    if enabled.contains(options::PERIODIC_BACKUP) {
         tasks.spawn(periodic_backup::run(context.clone(), cache.clone()));
     }
-    let requests = context.cluster.api_problems.etcd_backup.is_none();
-    if requests && chosen.contains(options::ETCD_BACKUP) {
+    let supports_requests = context.cluster.api_problems.etcd_backup.is_none();
+    if supports_requests && enabled.contains(options::ETCD_BACKUP) {
         tasks.spawn(etcd_backup::run(context.clone(), cache.clone()));
     }
-    if requests && chosen.contains(options::BACKUP_REMOVAL) {
-        tasks.spawn(backup_removal::run(context.clone(), cache.clone()));
+    if supports_requests && enabled.contains(options::BACKUP_REMOVAL) {
+        tasks.spawn(etcd_backup_cleanup::run(context.clone(), cache.clone()));
     }
-    if chosen.contains(options::VOLUMES) {
-        tasks.spawn(volumes::run(context.clone(), cache.clone()));
+    if enabled.contains(options::VOLUMES) {
+        tasks.spawn(volume_provisioning::run(context.clone(), cache.clone()));
     }
     if evaluates {
         tasks.spawn(freshness::run(context.clone(), cache));

@@ -69,13 +69,13 @@ pub(super) fn parse_servers(list: &str, separator: char) -> Vec<String> {
         .collect()
 }
 
-fn same_servers(one: &[String], other: &[String]) -> bool {
+fn same_servers(left: &[String], right: &[String]) -> bool {
     let sorted = |list: &[String]| {
         let mut list = list.to_vec();
         list.sort();
         list
     };
-    sorted(one) == sorted(other)
+    sorted(left) == sorted(right)
 }
 
 /// Converts a resource to a directory name: `/events` becomes `events`, and `apps/deployments`
@@ -84,8 +84,8 @@ fn name_for_resource(resource: &str) -> Option<String> {
     const MAX_CHARS: usize = 63;
     let name = resource.trim_start_matches('/').replace(['/', '.'], "-");
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    let fits = !name.is_empty() && name.len() <= MAX_CHARS && !name.starts_with('-');
-    (fits && name.chars().all(is_plain)).then_some(name)
+    let is_valid = !name.is_empty() && name.len() <= MAX_CHARS && !name.starts_with('-');
+    (is_valid && name.chars().all(is_plain)).then_some(name)
 }
 
 #[cfg(test)]

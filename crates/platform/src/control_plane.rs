@@ -5,13 +5,13 @@
 //! name.
 
 use super::microshift;
-use super::node_files::{InvalidDefinition, NodeFiles};
+use super::node_files::{InvalidComponentConfig, NodeFiles};
 use super::static_pod::StaticPod;
-use super::systemd::EtcdService;
+use super::systemd_etcd::EtcdService;
 use crate::etcd_settings::FlagSettings;
 use crate::etcd_version::EtcdVersion;
 use crate::located_etcd::{Platform, PlatformError, read_node_file};
-use crate::platforms::RestoreMethod;
+use crate::platform_table::RestoreMethod;
 use serde::{Deserialize, Serialize};
 
 /// kubeadm's static pod manifest directory.
@@ -20,30 +20,30 @@ pub const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
 /// A control-plane component that is stopped during a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Component {
+pub enum ControlPlaneComponent {
     Etcd,
     KubeApiserver,
     KubeControllerManager,
     KubeScheduler,
 }
 
-impl Component {
+impl ControlPlaneComponent {
     /// All components, in startup order.
-    pub const ALL: [Component; 4] = [
-        Component::Etcd,
-        Component::KubeApiserver,
-        Component::KubeControllerManager,
-        Component::KubeScheduler,
+    pub const ALL: [ControlPlaneComponent; 4] = [
+        ControlPlaneComponent::Etcd,
+        ControlPlaneComponent::KubeApiserver,
+        ControlPlaneComponent::KubeControllerManager,
+        ControlPlaneComponent::KubeScheduler,
     ];
 
     /// Returns the name of the component's container and systemd unit.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Component::Etcd => "etcd",
-            Component::KubeApiserver => "kube-apiserver",
-            Component::KubeControllerManager => "kube-controller-manager",
-            Component::KubeScheduler => "kube-scheduler",
+            ControlPlaneComponent::Etcd => "etcd",
+            ControlPlaneComponent::KubeApiserver => "kube-apiserver",
+            ControlPlaneComponent::KubeControllerManager => "kube-controller-manager",
+            ControlPlaneComponent::KubeScheduler => "kube-scheduler",
         }
     }
 }
@@ -61,8 +61,8 @@ pub enum ComponentLauncher {
 
 /// A component as it is configured on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ComponentInstance {
-    pub component: Component,
+pub struct InstalledComponent {
+    pub component: ControlPlaneComponent,
     pub started_by: ComponentLauncher,
     pub command: Vec<String>,
     pub image: Option<String>,
@@ -72,14 +72,14 @@ pub struct ComponentInstance {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPlane {
     /// The components that are present, in startup order.
-    pub parts: Vec<ComponentInstance>,
-    pub member: LocalMember,
-    pub api_server: Option<LocalApiServer>,
+    pub components: Vec<InstalledComponent>,
+    pub member: LocalMemberConfig,
+    pub api_server: Option<LocalApiServerConfig>,
 }
 
 /// The node's etcd member, as configured in its manifest or service. Paths are host paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LocalMember {
+pub struct LocalMemberConfig {
     pub name: String,
     /// Comma-separated.
     pub peer_urls: String,
@@ -93,16 +93,16 @@ pub struct LocalMember {
     /// The raw flag value.
     pub quota_backend_bytes: Option<String>,
     /// The certificate presented to clients.
-    pub certificate: Option<ServerCertificate>,
-    pub peer_certificate: Option<ServerCertificate>,
+    pub certificate: Option<ServerCertPaths>,
+    pub peer_certificate: Option<ServerCertPaths>,
 }
 
 /// The node's API server. Paths are host paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LocalApiServer {
+pub struct LocalApiServerConfig {
     pub url: String,
     /// The serving certificate, with the cluster CA.
-    pub certificate: Option<ServerCertificate>,
+    pub certificate: Option<ServerCertPaths>,
     /// The cluster CA.
     pub ca_file: Option<String>,
     /// The kubelet client certificate and key, whose user may check the API server's readiness.
@@ -113,7 +113,7 @@ pub struct LocalApiServer {
 
 /// The host paths of a server certificate and its CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerCertificate {
+pub struct ServerCertPaths {
     pub file: String,
     pub ca_file: String,
 }
@@ -126,15 +126,15 @@ impl ControlPlane {
         files: &dyn NodeFiles,
     ) -> Result<Option<Self>, PlatformError> {
         match platform.restore_method() {
-            Some(RestoreMethod::Parts) => ControlPlane::read(files),
+            Some(RestoreMethod::Components) => ControlPlane::read(files),
             Some(RestoreMethod::OneService) => ControlPlane::from_microshift(files),
-            Some(RestoreMethod::ItsTools) | None => Ok(None),
+            Some(RestoreMethod::PlatformTools) | None => Ok(None),
         }
     }
 
     /// Reads the node's manifests and services. Returns `None` if it has no etcd.
     pub fn read(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
-        let (mut parts, mut member, mut api_server) = (Vec::new(), None, None);
+        let (mut components, mut member, mut api_server) = (Vec::new(), None, None);
         for file in files.list_dir(MANIFESTS_DIR) {
             if file.starts_with('.') {
                 continue;
@@ -144,30 +144,32 @@ impl ControlPlane {
             let Some(text) = read_node_file(files, &path)? else {
                 continue;
             };
-            for component in Component::ALL {
+            for component in ControlPlaneComponent::ALL {
                 // Skip files that do not define this component's pod.
                 let Ok(pod) = StaticPod::parse(&text, component.name()) else {
                     continue;
                 };
-                ensure_not_duplicate(&parts, component, &path)
+                ensure_not_duplicate(&components, component, &path)
                     .map_err(|error| incomplete(error.0))?;
                 let settings = pod.settings();
-                let on_node = |path: &str| pod.host_path(path);
+                let host_path = |path: &str| pod.host_path(path);
                 match component {
-                    Component::Etcd => {
-                        let has_all = ["data-dir", "name", "initial-advertise-peer-urls"];
-                        if let Some(name) = has_all.iter().find(|name| settings.get(name).is_none())
+                    ControlPlaneComponent::Etcd => {
+                        let required = ["data-dir", "name", "initial-advertise-peer-urls"];
+                        if let Some(name) =
+                            required.iter().find(|name| settings.get(name).is_none())
                         {
                             return Err(incomplete(format!("etcd's --{name} flag is not set")));
                         }
-                        member = LocalMember::from_settings(&settings, &on_node);
+                        member = LocalMemberConfig::from_settings(&settings, &host_path);
                     }
-                    Component::KubeApiserver => {
-                        api_server = Some(LocalApiServer::from_settings(&settings, &on_node));
+                    ControlPlaneComponent::KubeApiserver => {
+                        api_server =
+                            Some(LocalApiServerConfig::from_settings(&settings, &host_path));
                     }
                     _ => {}
                 }
-                parts.push(ComponentInstance {
+                components.push(InstalledComponent {
                     component,
                     started_by: ComponentLauncher::Manifest(file.clone()),
                     command: pod.command_line(),
@@ -176,8 +178,8 @@ impl ControlPlane {
                 });
             }
         }
-        for component in Component::ALL {
-            let has_manifest = parts.iter().any(|part| part.component == component);
+        for component in ControlPlaneComponent::ALL {
+            let has_manifest = components.iter().any(|part| part.component == component);
             // A package can install a unit that is never used.
             if has_manifest && !is_enabled(files, component.name()) {
                 continue;
@@ -187,31 +189,35 @@ impl ControlPlane {
             };
             let path = service.found_in.first().map_or("", String::as_str);
             let incomplete = PlatformError::incomplete(path);
-            ensure_not_duplicate(&parts, component, path).map_err(|error| incomplete(error.0))?;
-            let on_node = |path: &str| path.to_string();
+            ensure_not_duplicate(&components, component, path)
+                .map_err(|error| incomplete(error.0))?;
+            let host_path = |path: &str| path.to_string();
             match component {
-                Component::Etcd => {
-                    let found = LocalMember::from_settings(&service.settings, &on_node);
-                    let found = found
+                ControlPlaneComponent::Etcd => {
+                    let parsed = LocalMemberConfig::from_settings(&service.settings, &host_path);
+                    let parsed = parsed
                         .ok_or_else(|| incomplete("etcd's --data-dir flag is not set".into()))?;
-                    let dirs = [Some(&found.data_dir), found.wal_dir.as_ref()];
+                    let dirs = [Some(&parsed.data_dir), parsed.wal_dir.as_ref()];
                     // systemd's expansion of such a path cannot be reproduced here.
-                    let unclear =
+                    let is_unresolved =
                         |dir: &&&String| !dir.starts_with('/') || dir.contains(['%', '$']);
-                    if let Some(dir) = dirs.iter().flatten().find(unclear) {
+                    if let Some(dir) = dirs.iter().flatten().find(is_unresolved) {
                         return Err(incomplete(format!(
                             "the etcd directory {dir:?} must be an absolute path without \
                              variables or systemd specifiers"
                         )));
                     }
-                    member = Some(found);
+                    member = Some(parsed);
                 }
-                Component::KubeApiserver => {
-                    api_server = Some(LocalApiServer::from_settings(&service.settings, &on_node));
+                ControlPlaneComponent::KubeApiserver => {
+                    api_server = Some(LocalApiServerConfig::from_settings(
+                        &service.settings,
+                        &host_path,
+                    ));
                 }
                 _ => {}
             }
-            parts.push(ComponentInstance {
+            components.push(InstalledComponent {
                 component,
                 started_by: ComponentLauncher::Unit(component.name().into()),
                 command: service.command,
@@ -219,14 +225,16 @@ impl ControlPlane {
                 image_tag: None,
             });
         }
-        parts.sort_by_key(|part| part.component);
+        components.sort_by_key(|part| part.component);
         let Some(mut member) = member else {
             return Ok(None);
         };
-        let etcd = parts.iter().find(|part| part.component == Component::Etcd);
+        let etcd = components
+            .iter()
+            .find(|part| part.component == ControlPlaneComponent::Etcd);
         member.version = etcd.and_then(|etcd| parse_version_tag(etcd.image_tag.as_deref()?));
         Ok(Some(ControlPlane {
-            parts,
+            components,
             member,
             api_server,
         }))
@@ -237,7 +245,7 @@ impl ControlPlane {
         let Some((name, data_dir)) = microshift::member_name_and_data_dir(files)? else {
             return Ok(None);
         };
-        let member = LocalMember {
+        let member = LocalMemberConfig {
             name,
             peer_urls: microshift::PEER_URL.into(),
             data_dir,
@@ -249,8 +257,8 @@ impl ControlPlane {
             certificate: None,
             peer_certificate: None,
         };
-        let part = ComponentInstance {
-            component: Component::Etcd,
+        let part = InstalledComponent {
+            component: ControlPlaneComponent::Etcd,
             started_by: ComponentLauncher::Unit(microshift::UNIT.into()),
             // The service's process is not etcd itself.
             command: Vec::new(),
@@ -258,15 +266,15 @@ impl ControlPlane {
             image_tag: None,
         };
         Ok(Some(ControlPlane {
-            parts: vec![part],
+            components: vec![part],
             member,
             api_server: None,
         }))
     }
 
     #[must_use]
-    pub fn part(&self, component: Component) -> Option<&ComponentInstance> {
-        let mut all = self.parts.iter();
+    pub fn component(&self, component: ControlPlaneComponent) -> Option<&InstalledComponent> {
+        let mut all = self.components.iter();
         all.find(|part| part.component == component)
     }
 }
@@ -289,19 +297,19 @@ fn is_enabled(files: &dyn NodeFiles, unit: &str) -> bool {
     ))
 }
 
-/// Fails if `parts` already has the component that `path` defines.
+/// Fails if `components` already has the component that `path` defines.
 fn ensure_not_duplicate(
-    parts: &[ComponentInstance],
-    component: Component,
+    components: &[InstalledComponent],
+    component: ControlPlaneComponent,
     path: &str,
-) -> Result<(), InvalidDefinition> {
-    let Some(twice) = parts.iter().find(|part| part.component == component) else {
+) -> Result<(), InvalidComponentConfig> {
+    let Some(duplicate) = components.iter().find(|part| part.component == component) else {
         return Ok(());
     };
     let name = component.name();
-    let other = twice.started_by.name();
-    Err(InvalidDefinition(
-        match (&twice.started_by, path.starts_with(MANIFESTS_DIR)) {
+    let other = duplicate.started_by.name();
+    Err(InvalidComponentConfig(
+        match (&duplicate.started_by, path.starts_with(MANIFESTS_DIR)) {
             (ComponentLauncher::Manifest(_), true) => format!(
                 "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
              the correct one and move the other out of the manifests directory"
@@ -314,13 +322,13 @@ fn ensure_not_duplicate(
     ))
 }
 
-impl LocalMember {
+impl LocalMemberConfig {
     /// Applies etcd's defaults. Returns `None` without `data-dir`, whose default depends on the
     /// working directory.
-    fn from_settings(settings: &FlagSettings, on_node: &dyn Fn(&str) -> String) -> Option<Self> {
-        let path = |name: &str| settings.get(name).map(|path| on_node(path));
+    fn from_settings(settings: &FlagSettings, host_path: &dyn Fn(&str) -> String) -> Option<Self> {
+        let path = |name: &str| settings.get(name).map(|path| host_path(path));
         let certificate = |prefix: &str| {
-            Some(ServerCertificate {
+            Some(ServerCertPaths {
                 file: path(&format!("{prefix}cert-file"))?,
                 ca_file: path(&format!("{prefix}trusted-ca-file"))?,
             })
@@ -328,7 +336,7 @@ impl LocalMember {
         let data_dir = path("data-dir")?;
         let peer_urls = settings.get_or("initial-advertise-peer-urls", "http://localhost:2380");
         let default_wal_dir = format!("{}/member/wal", data_dir.trim_end_matches('/'));
-        Some(LocalMember {
+        Some(LocalMemberConfig {
             name: settings.get_or("name", "default").into(),
             peer_urls: peer_urls.into(),
             wal_dir: path("wal-dir").filter(|dir| *dir != default_wal_dir),
@@ -342,18 +350,18 @@ impl LocalMember {
     }
 }
 
-impl LocalApiServer {
+impl LocalApiServerConfig {
     /// Reads the static pod that kubeadm writes. `None` if the node has no readable one.
     #[must_use]
     pub fn from_manifest(files: &dyn NodeFiles) -> Option<Self> {
         let text = files.read(super::kubeadm::API_SERVER_MANIFEST).ok()??;
-        let pod = StaticPod::parse(&text, Component::KubeApiserver.name()).ok()?;
-        let on_node = |path: &str| pod.host_path(path);
-        Some(Self::from_settings(&pod.settings(), &on_node))
+        let pod = StaticPod::parse(&text, ControlPlaneComponent::KubeApiserver.name()).ok()?;
+        let host_path = |path: &str| pod.host_path(path);
+        Some(Self::from_settings(&pod.settings(), &host_path))
     }
 
-    fn from_settings(settings: &FlagSettings, on_node: &dyn Fn(&str) -> String) -> Self {
-        let path = |name: &str| settings.get(name).map(|path| on_node(path));
+    fn from_settings(settings: &FlagSettings, host_path: &dyn Fn(&str) -> String) -> Self {
+        let path = |name: &str| settings.get(name).map(|path| host_path(path));
         // The certificate is issued for the advertised address.
         let bound = settings.get("bind-address");
         let bound = bound.filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
@@ -364,13 +372,13 @@ impl LocalApiServer {
             host = format!("[{host}]");
         }
         let ca_file = path("client-ca-file");
-        LocalApiServer {
+        LocalApiServerConfig {
             url: format!("https://{host}:{}", settings.get_or("secure-port", "6443")),
             // The certificate need not be valid for an address that is not advertised.
             certificate: path("tls-cert-file")
                 .zip(ca_file.clone())
                 .filter(|_| advertised.is_some())
-                .map(|(file, ca_file)| ServerCertificate { file, ca_file }),
+                .map(|(file, ca_file)| ServerCertPaths { file, ca_file }),
             ca_file,
             client: path("kubelet-client-certificate").zip(path("kubelet-client-key")),
             service_account_key_file: path("service-account-key-file"),
@@ -386,7 +394,7 @@ fn parse_version_tag(tag: &str) -> Option<EtcdVersion> {
 }
 
 #[must_use]
-pub fn image_tag(manifest: &str, component: Component) -> Option<String> {
+pub fn image_tag(manifest: &str, component: ControlPlaneComponent) -> Option<String> {
     let pod = StaticPod::parse(manifest, component.name()).ok()?;
     pod.image_tag().map(ToString::to_string)
 }
@@ -434,16 +442,22 @@ mod tests {
 
     #[test]
     fn reads_control_plane_from_manifests() {
-        let found = read_all(&[
+        let parsed = read_all(&[
             ("kube-apiserver.yaml", API_SERVER),
             ("etcd.yaml", ETCD),
             (".etcd.yaml.swp", ETCD),
             ("notes", "no: pod"),
         ]);
-        let found = found.unwrap().unwrap();
-        let components: Vec<_> = found.parts.iter().map(|all| all.component).collect();
-        assert_eq!(components, [Component::Etcd, Component::KubeApiserver]);
-        let member = &found.member;
+        let parsed = parsed.unwrap().unwrap();
+        let components: Vec<_> = parsed.components.iter().map(|all| all.component).collect();
+        assert_eq!(
+            components,
+            [
+                ControlPlaneComponent::Etcd,
+                ControlPlaneComponent::KubeApiserver
+            ]
+        );
+        let member = &parsed.member;
         assert_eq!(
             (member.name.as_str(), member.data_dir.as_str()),
             ("node1", "/disk/etcd")
@@ -452,11 +466,13 @@ mod tests {
         assert_eq!(
             (
                 member.wal_dir.as_deref(),
-                found.api_server.as_ref().map(|all| all.url.as_str())
+                parsed.api_server.as_ref().map(|all| all.url.as_str())
             ),
             (None, Some("https://[fd00::1]:7443"))
         );
-        let api_server = found.part(Component::KubeApiserver).unwrap();
+        let api_server = parsed
+            .component(ControlPlaneComponent::KubeApiserver)
+            .unwrap();
         assert_eq!(api_server.image_tag, None);
         assert_eq!(
             read_all(&[("kube-apiserver.yaml", API_SERVER)]).unwrap(),

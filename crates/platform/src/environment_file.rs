@@ -25,7 +25,7 @@ fn is_line_end(c: char) -> bool {
 /// Returns the assignments in order. Other lines are ignored, as in systemd.
 #[must_use]
 pub fn parse(text: &str) -> Vec<(String, String)> {
-    let mut found = Vec::new();
+    let mut variables = Vec::new();
     let mut key = String::new();
     let mut value = String::new();
     // The offset of the value's trailing whitespace.
@@ -56,7 +56,7 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
                 }
             },
             State::BeforeValue | State::Value if is_line_end(c) => {
-                add(&mut found, &key, &value, trailing);
+                add(&mut variables, &key, &value, trailing);
                 State::BeforeKey
             }
             State::BeforeValue => match c {
@@ -102,17 +102,17 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
         };
     }
     if !matches!(state, State::BeforeKey | State::Comment | State::Key) {
-        add(&mut found, &key, &value, trailing);
+        add(&mut variables, &key, &value, trailing);
     }
-    found
+    variables
 }
 
-fn add(found: &mut Vec<(String, String)>, key: &str, value: &str, trailing: Option<usize>) {
+fn add(variables: &mut Vec<(String, String)>, key: &str, value: &str, trailing: Option<usize>) {
     let key = key.trim_end_matches(is_space);
-    let starts_well = key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    if starts_well && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+    let has_valid_start = key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    if has_valid_start && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         let value = trailing.and_then(|end| value.get(..end)).unwrap_or(value);
-        found.push((key.to_string(), value.to_string()));
+        variables.push((key.to_string(), value.to_string()));
     }
 }
 

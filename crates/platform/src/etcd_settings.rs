@@ -1,6 +1,6 @@
 //! Reads etcd's settings from its command line, environment or configuration file.
 
-use super::node_files::{InvalidDefinition, describe_yaml_error};
+use super::node_files::{InvalidComponentConfig, describe_yaml_error};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -73,9 +73,9 @@ impl FlagSettings {
         FlagSettings(settings.collect()).without_empty()
     }
 
-    pub(super) fn from_config_file(text: &str) -> Result<Self, InvalidDefinition> {
+    pub(super) fn from_config_file(text: &str) -> Result<Self, InvalidComponentConfig> {
         let config: ConfigFile = serde_saphyr::from_str(text)
-            .map_err(|error| InvalidDefinition(describe_yaml_error(&error)))?;
+            .map_err(|error| InvalidComponentConfig(describe_yaml_error(&error)))?;
         let quota = config.quota_backend_bytes.map(|quota| quota.to_string());
         let mut settings = BTreeMap::new();
         let mut set = |name: &str, value: Option<String>| {

@@ -20,7 +20,7 @@ const NEWEST: EtcdVersion = EtcdVersion { major: 3, minor: 8 };
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum EtcdVersionError {
+pub enum UnsupportedEtcdVersion {
     #[error(
         "--etcd-version {found:?} is not supported; expected a version from {OLDEST} to \
      {NEWEST}, such as 3.6"
@@ -32,11 +32,11 @@ pub enum EtcdVersionError {
     )]
     UnknownData { found: String },
     #[error(
-        "etcd {wanted} cannot start from a snapshot taken with etcd {needed}; use etcd \
-         {needed}, or a snapshot taken with etcd {wanted}"
+        "etcd {requested} cannot start from a snapshot taken with etcd {needed}; use etcd \
+         {needed}, or a snapshot taken with etcd {requested}"
     )]
     TooOld {
-        wanted: EtcdVersion,
+        requested: EtcdVersion,
         needed: EtcdVersion,
     },
 }
@@ -48,20 +48,20 @@ impl fmt::Display for EtcdVersion {
 }
 
 impl FromStr for EtcdVersion {
-    type Err = EtcdVersionError;
+    type Err = UnsupportedEtcdVersion;
 
     /// Parses `3.6`, `3.6.5` or `v3.6.5`.
-    fn from_str(text: &str) -> Result<Self, EtcdVersionError> {
+    fn from_str(text: &str) -> Result<Self, UnsupportedEtcdVersion> {
         let mut parts = text
             .trim_start_matches('v')
             .split('.')
             .map(str::parse::<u32>);
         let version = match (parts.next(), parts.next(), parts.next()) {
             (Some(Ok(major)), Some(Ok(minor)), None | Some(Ok(_))) => EtcdVersion { major, minor },
-            _ => return Err(EtcdVersionError::Unknown { found: text.into() }),
+            _ => return Err(UnsupportedEtcdVersion::Unknown { found: text.into() }),
         };
         if parts.next().is_some() || !(OLDEST..=NEWEST).contains(&version) {
-            return Err(EtcdVersionError::Unknown { found: text.into() });
+            return Err(UnsupportedEtcdVersion::Unknown { found: text.into() });
         }
         Ok(version)
     }
@@ -79,32 +79,34 @@ impl EtcdVersion {
     pub fn minimum_for_data(
         storage_version: Option<&str>,
         cluster_version: Option<&str>,
-    ) -> Result<Self, EtcdVersionError> {
+    ) -> Result<Self, UnsupportedEtcdVersion> {
         // A new cluster has this version until all members have started (etcd:
         // `api/version/version.go`, `MinClusterVersion`).
         let cluster_version = cluster_version.filter(|version| *version != "3.0.0");
         let mut oldest = OLDEST;
         for text in [storage_version, cluster_version].into_iter().flatten() {
-            let version: EtcdVersion = text.parse().map_err(|_| EtcdVersionError::UnknownData {
-                found: text.chars().take(40).collect(),
-            })?;
+            let version: EtcdVersion =
+                text.parse()
+                    .map_err(|_| UnsupportedEtcdVersion::UnknownData {
+                        found: text.chars().take(40).collect(),
+                    })?;
             oldest = oldest.max(version);
         }
         Ok(oldest)
     }
 
-    /// Returns the version to restore for: `wanted`, or else `self`, the oldest that the data
-    /// allows. Fails if `wanted` is older.
+    /// Returns the version to restore for: `requested`, or else `self`, the oldest that the data
+    /// allows. Fails if `requested` is older.
     pub fn resolve_target(
         self,
-        wanted: Option<EtcdVersion>,
-    ) -> Result<EtcdVersion, EtcdVersionError> {
-        match wanted {
-            Some(wanted) if wanted < self => Err(EtcdVersionError::TooOld {
-                wanted,
+        requested: Option<EtcdVersion>,
+    ) -> Result<EtcdVersion, UnsupportedEtcdVersion> {
+        match requested {
+            Some(requested) if requested < self => Err(UnsupportedEtcdVersion::TooOld {
+                requested,
                 needed: self,
             }),
-            Some(wanted) => Ok(wanted),
+            Some(requested) => Ok(requested),
             None => Ok(self),
         }
     }

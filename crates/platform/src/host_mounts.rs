@@ -5,7 +5,7 @@ use std::fmt;
 /// The locations of etcd's files on a node. A pod mounts only what it needs and does not start if a
 /// path is missing, so each layout has its own pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NodeLayout {
+pub enum NodeFileLayout {
     /// kubeadm, and others that run etcd as a static pod.
     StaticPod,
     /// `OpenShift`, whose own restore uses nothing outside `/etc/kubernetes`.
@@ -31,9 +31,9 @@ pub enum NodeLayout {
 pub enum EtcdFileOwner {
     Root,
     /// A dedicated etcd user.
-    Other,
+    EtcdUser,
     /// Root by default, but configurable to be a dedicated etcd user.
-    ByConfiguration,
+    Configurable,
 }
 
 /// A host directory or file that a pod mounts.
@@ -47,7 +47,7 @@ pub struct HostMount {
 }
 
 struct LayoutEntry {
-    layout: NodeLayout,
+    layout: NodeFileLayout,
     name: &'static str,
     mounts: &'static [HostMount],
     owner: EtcdFileOwner,
@@ -84,22 +84,22 @@ const KUBERNETES: HostMount = directory("/etc/kubernetes");
 /// All layouts, in the order in which messages list them.
 const ENTRIES: [LayoutEntry; 9] = [
     LayoutEntry {
-        layout: NodeLayout::StaticPod,
+        layout: NodeFileLayout::StaticPod,
         name: "static-pod",
         mounts: &[KUBERNETES, KUBELET, DATA],
-        owner: EtcdFileOwner::ByConfiguration,
+        owner: EtcdFileOwner::Configurable,
         read_capability_for: "kubeadm (when installed by kubespray or using the \
          RootlessControlPlane feature gate)",
     },
     LayoutEntry {
-        layout: NodeLayout::OpenShift,
+        layout: NodeFileLayout::OpenShift,
         name: "openshift",
         mounts: &[KUBERNETES, DATA],
         owner: EtcdFileOwner::Root,
         read_capability_for: "",
     },
     LayoutEntry {
-        layout: NodeLayout::Kubespray,
+        layout: NodeFileLayout::Kubespray,
         name: "kubespray",
         mounts: &[
             KUBERNETES,
@@ -113,19 +113,19 @@ const ENTRIES: [LayoutEntry; 9] = [
             },
             directory("/etc/ssl/etcd"),
         ],
-        owner: EtcdFileOwner::Other,
+        owner: EtcdFileOwner::EtcdUser,
         read_capability_for: "kubespray with etcd as a systemd service",
     },
     LayoutEntry {
-        layout: NodeLayout::Rancher,
+        layout: NodeFileLayout::Rancher,
         name: "rancher",
         // With `data-dir` set, the second path does not exist, and the server explains what to do.
         mounts: &[directory("/etc/rancher"), optional("/var/lib/rancher")],
-        owner: EtcdFileOwner::ByConfiguration,
+        owner: EtcdFileOwner::Configurable,
         read_capability_for: "RKE2 with a hardening profile",
     },
     LayoutEntry {
-        layout: NodeLayout::MicroShift,
+        layout: NodeFileLayout::MicroShift,
         name: "microshift",
         mounts: &[
             directory("/etc/microshift"),
@@ -135,46 +135,46 @@ const ENTRIES: [LayoutEntry; 9] = [
         read_capability_for: "",
     },
     LayoutEntry {
-        layout: NodeLayout::Kops,
+        layout: NodeFileLayout::Kops,
         name: "kops",
         mounts: &[KUBERNETES, KUBELET, directory("/srv/kubernetes")],
         owner: EtcdFileOwner::Root,
         read_capability_for: "",
     },
     LayoutEntry {
-        layout: NodeLayout::KopsContainerOs,
+        layout: NodeFileLayout::KopsContainerOs,
         name: "kops-container-os",
         mounts: &[KUBERNETES, KUBELET, directory("/etc/srv/kubernetes")],
         owner: EtcdFileOwner::Root,
         read_capability_for: "",
     },
     LayoutEntry {
-        layout: NodeLayout::K0s,
+        layout: NodeFileLayout::K0s,
         name: "k0s",
         // This also contains the directory of k0s's kubelet.
         mounts: &[HostMount {
             has_mounts: true,
             ..directory("/var/lib/k0s")
         }],
-        owner: EtcdFileOwner::Other,
+        owner: EtcdFileOwner::EtcdUser,
         read_capability_for: "k0s",
     },
     LayoutEntry {
-        layout: NodeLayout::Talos,
+        layout: NodeFileLayout::Talos,
         name: "talos",
         // The kubelet's container sees neither path (siderolabs/talos: `services/kubelet.go`), so
         // it cannot check their types. Every control-plane node has both.
         mounts: &[optional("/system/secrets/etcd"), DATA],
-        owner: EtcdFileOwner::Other,
+        owner: EtcdFileOwner::EtcdUser,
         read_capability_for: "Talos",
     },
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct UnknownLayout(String);
+pub struct UnknownNodeLayout(String);
 
-impl NodeLayout {
+impl NodeFileLayout {
     fn entry(self) -> &'static LayoutEntry {
         const FIRST: &LayoutEntry = &ENTRIES[0];
         let mut all = ENTRIES.iter();
@@ -182,7 +182,7 @@ impl NodeLayout {
     }
 
     /// Returns all layouts, in the order in which messages list them.
-    pub fn all() -> impl Iterator<Item = NodeLayout> {
+    pub fn all() -> impl Iterator<Item = NodeFileLayout> {
         ENTRIES.iter().map(|entry| entry.layout)
     }
 
@@ -192,12 +192,12 @@ impl NodeLayout {
         self.entry().name
     }
 
-    pub fn parse(name: &str) -> Result<Self, UnknownLayout> {
+    pub fn parse(name: &str) -> Result<Self, UnknownNodeLayout> {
         let found = Self::all().find(|layout| layout.name() == name);
         found.ok_or_else(|| {
-            let all: Vec<_> = Self::all().map(NodeLayout::name).collect();
+            let all: Vec<_> = Self::all().map(NodeFileLayout::name).collect();
             let all = all.join(", ");
-            UnknownLayout(format!(
+            UnknownNodeLayout(format!(
                 "unknown node layout {name:?}: expected one of {all}"
             ))
         })
@@ -219,7 +219,7 @@ impl NodeLayout {
     pub fn backup_volume_type(self) -> &'static str {
         match self {
             // The kubelet cannot check the types of host paths on Talos.
-            NodeLayout::Talos => "",
+            NodeFileLayout::Talos => "",
             _ => "DirectoryOrCreate",
         }
     }
@@ -234,7 +234,7 @@ impl NodeLayout {
     }
 }
 
-impl fmt::Display for NodeLayout {
+impl fmt::Display for NodeFileLayout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -246,11 +246,11 @@ mod tests {
 
     #[test]
     fn layout_names_round_trip() {
-        for layout in NodeLayout::all() {
-            assert_eq!(NodeLayout::parse(layout.name()), Ok(layout));
+        for layout in NodeFileLayout::all() {
+            assert_eq!(NodeFileLayout::parse(layout.name()), Ok(layout));
             assert_eq!(layout.entry().layout, layout);
         }
-        let problem = NodeLayout::parse("kubeadm").unwrap_err().to_string();
+        let problem = NodeFileLayout::parse("kubeadm").unwrap_err().to_string();
         assert!(
             problem.contains("expected one of static-pod, openshift"),
             "{problem}"

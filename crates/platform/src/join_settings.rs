@@ -1,10 +1,10 @@
 //! Edits a node's etcd configuration so that an empty member joins the existing cluster. With the
 //! settings from its installation, it would bootstrap a new cluster.
 
-use super::control_plane::Component;
-use super::node_files::{InvalidDefinition, NodeFiles};
+use super::control_plane::ControlPlaneComponent;
+use super::node_files::{InvalidComponentConfig, NodeFiles};
 use super::static_pod::StaticPod;
-use super::systemd::EtcdService;
+use super::systemd_etcd::EtcdService;
 use crate::etcd_settings::FlagSettings;
 use crate::located_etcd::{PlatformError, read_node_file};
 
@@ -14,7 +14,7 @@ const EXISTING: &str = "existing";
 
 /// A file on the node, with its new content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChangedFile {
+pub struct EditedConfigFile {
     pub path: String,
     pub text: String,
 }
@@ -23,17 +23,18 @@ pub struct ChangedFile {
 pub fn edit_manifest_to_join(
     manifest: &str,
     initial_cluster: &str,
-) -> Result<String, InvalidDefinition> {
+) -> Result<String, InvalidComponentConfig> {
     let joined = set_join_lines(manifest, "- --", "=", initial_cluster);
     // The edit is textual, so validate the parsed result.
-    let words =
-        |text: &str| StaticPod::parse(text, Component::Etcd.name()).map(|pod| pod.command_line());
+    let words = |text: &str| {
+        StaticPod::parse(text, ControlPlaneComponent::Etcd.name()).map(|pod| pod.command_line())
+    };
     let (before, after) = (words(manifest)?, words(&joined)?);
     let is_same = without_cluster(&before) == without_cluster(&after);
     if joins(&FlagSettings::from_words(&after), initial_cluster) && is_same {
         Ok(joined)
     } else {
-        Err(InvalidDefinition(format!(
+        Err(InvalidComponentConfig(format!(
             "the etcd command has no `- --{CLUSTER}=…` line that can be edited automatically"
         )))
     }
@@ -44,16 +45,16 @@ pub fn edit_manifest_to_join(
 pub fn edit_service_to_join(
     files: &dyn NodeFiles,
     initial_cluster: &str,
-) -> Result<ChangedFile, PlatformError> {
-    let unit = Component::Etcd.name();
-    let none = || PlatformError::CannotJoin {
+) -> Result<EditedConfigFile, PlatformError> {
+    let unit = ControlPlaneComponent::Etcd.name();
+    let unsupported = || PlatformError::CannotJoin {
         path: format!("{unit}.service"),
         problem: format!(
             "cannot configure etcd to rejoin the cluster: no unit, environment or configuration \
              file sets {CLUSTER} in a supported format"
         ),
     };
-    let service = EtcdService::from_unit(files, unit)?.ok_or_else(none)?;
+    let service = EtcdService::from_unit(files, unit)?.ok_or_else(unsupported)?;
     // Later files override earlier ones.
     for path in service.found_in.iter().rev() {
         let Some(text) = read_node_file(files, path)? else {
@@ -65,14 +66,14 @@ pub fn edit_service_to_join(
                 path,
                 text: &joined,
             };
-            let after = EtcdService::from_unit(&changed, unit)?.ok_or_else(none)?;
+            let after = EtcdService::from_unit(&changed, unit)?.ok_or_else(unsupported)?;
             if joins(&after.settings, initial_cluster) && is_otherwise_same(&service, &after) {
                 let (path, text) = (path.clone(), joined);
-                return Ok(ChangedFile { path, text });
+                return Ok(EditedConfigFile { path, text });
             }
         }
     }
-    Err(none())
+    Err(unsupported())
 }
 
 /// Returns one edited version of `text` per supported syntax. Lines that do not match are
@@ -92,41 +93,43 @@ fn candidate_edits(text: &str, initial_cluster: &str) -> [String; 4] {
 /// Sets both settings in lines of the form `PREFIX NAME SEPARATOR VALUE`, adding the cluster state
 /// if it is missing.
 fn set_join_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) -> String {
-    let spelled = |name: &str| match prefix {
+    let spelling = |name: &str| match prefix {
         "ETCD_" => name.to_uppercase().replace('-', "_"),
         _ => name.to_string(),
     };
-    let names = [CLUSTER, STATE].map(|name| format!("{prefix}{}{separator}", spelled(name)));
+    let names = [CLUSTER, STATE].map(|name| format!("{prefix}{}{separator}", spelling(name)));
     let values = [initial_cluster, EXISTING];
-    let place = |line: &str| {
+    let index = |line: &str| {
         let start = line.trim_start();
         names.iter().position(|name| start.starts_with(name))
     };
-    let has_state = text.lines().any(|line| place(line) == Some(1));
+    let has_state = text.lines().any(|line| index(line) == Some(1));
     let mut changed = String::with_capacity(text.len() + initial_cluster.len());
     for line in text.lines() {
-        let Some(place) = place(line) else {
+        let Some(index) = index(line) else {
             changed += &format!("{line}\n");
             continue;
         };
         let indent: String = line.chars().take_while(|char| *char == ' ').collect();
-        let goes_on = if line.trim_end().ends_with('\\') {
+        let continuation = if line.trim_end().ends_with('\\') {
             " \\"
         } else {
             ""
         };
-        let set = |place: usize| {
-            let (name, value) = (names.get(place), values.get(place));
+        let set = |index: usize| {
+            let (name, value) = (names.get(index), values.get(index));
             let name = name.map_or("", String::as_str);
             format!("{indent}{name}{}", value.unwrap_or(&""))
         };
         // A line that ends the command must remain last.
-        match (place, has_state) {
-            (0, false) if goes_on.is_empty() && prefix == "--" => {
+        match (index, has_state) {
+            (0, false) if continuation.is_empty() && prefix == "--" => {
                 changed += &format!("{} \\\n{}\n", set(1), set(0));
             }
-            (0, false) => changed += &format!("{}{goes_on}\n{}{goes_on}\n", set(0), set(1)),
-            _ => changed += &format!("{}{goes_on}\n", set(place)),
+            (0, false) => {
+                changed += &format!("{}{continuation}\n{}{continuation}\n", set(0), set(1))
+            }
+            _ => changed += &format!("{}{continuation}\n", set(index)),
         }
     }
     changed
@@ -134,7 +137,7 @@ fn set_join_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &s
 
 /// Removes both settings and their values from a command line.
 fn without_cluster(words: &[String]) -> Vec<&String> {
-    let mut others = Vec::new();
+    let mut kept = Vec::new();
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let flag = word.trim_start_matches('-');
@@ -143,14 +146,14 @@ fn without_cluster(words: &[String]) -> Vec<&String> {
         if is_flag(CLUSTER) || is_flag(STATE) {
             words.next();
         } else if !has_value(CLUSTER) && !has_value(STATE) {
-            others.push(word);
+            kept.push(word);
         }
     }
-    others
+    kept
 }
 
 /// Checks that only the two settings changed, since an edited line may have contained others.
-fn is_otherwise_same(one: &EtcdService, other: &EtcdService) -> bool {
+fn is_otherwise_same(before: &EtcdService, after: &EtcdService) -> bool {
     let settings = |service: &EtcdService| service.settings.clone().without(&[CLUSTER, STATE]);
     let variables = |service: &EtcdService| {
         let names =
@@ -159,13 +162,13 @@ fn is_otherwise_same(one: &EtcdService, other: &EtcdService) -> bool {
         all.retain(|(name, _)| !names.contains(name));
         all
     };
-    settings(one) == settings(other)
-        && variables(one) == variables(other)
-        && without_cluster(&one.command) == without_cluster(&other.command)
+    settings(before) == settings(after)
+        && variables(before) == variables(after)
+        && without_cluster(&before.command) == without_cluster(&after.command)
 }
 
 fn joins(settings: &FlagSettings, initial_cluster: &str) -> bool {
-    let has = |name: &str, value: &str| settings.get(name).is_some_and(|own| own == value);
+    let has = |name: &str, value: &str| settings.get(name).is_some_and(|actual| actual == value);
     has(CLUSTER, initial_cluster) && has(STATE, EXISTING)
 }
 
@@ -241,12 +244,12 @@ mod tests {
             .unwrap_err()
             .0;
         assert!(error.contains("no container named etcd"), "{error}");
-        let other = ETCD.replace(
+        let after = ETCD.replace(
             "    - --initial-cluster=",
             "    - \"--initial-cluster\"\n    - ",
         );
         assert!(
-            edit_manifest_to_join(&other, all)
+            edit_manifest_to_join(&after, all)
                 .unwrap_err()
                 .to_string()
                 .contains("has no `- --initial-cluster=…` line")

@@ -4,7 +4,7 @@
 //! etcd listens on loopback, and its flags appear only on its command line. The archive matches
 //! `k0s backup`, minus etcd's data.
 
-use super::api_server::ApiServerConfig;
+use super::api_server_files::ApiServerConfig;
 use super::node_files::NodeFiles;
 use super::systemd_unit::{SystemdUnit, expand_command_line};
 use crate::etcd_settings::FlagSettings;

@@ -4,7 +4,7 @@
 //! Only the API server's flags give their endpoints. The data directory varies by cloud provider,
 //! so it is left unknown.
 
-use super::api_server::ApiServerConfig;
+use super::api_server_files::ApiServerConfig;
 use super::node_files::NodeFiles;
 use crate::additional_etcds::parse_servers;
 use crate::etcd_settings::local_url;

@@ -2,7 +2,7 @@
 //! `cmd/kubeadm/app/phases/etcd/local.go`). This covers kubespray in kubeadm mode, which uses a
 //! different certificate directory.
 
-use super::api_server::ApiServerConfig;
+use super::api_server_files::ApiServerConfig;
 use super::node_files::{NodeFiles, parent};
 use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_static_pod};
 use serde::Deserialize;
@@ -36,8 +36,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     let endpoint = settings
         .endpoint()
         .ok_or_else(|| incomplete("etcd's --listen-client-urls flag is not set".into()))?;
-    let on_node = |name: &str| settings.get(name).map(|path| pod.host_path(path));
-    let ca = on_node("trusted-ca-file").unwrap_or_else(|| CA.into());
+    let host_path = |name: &str| settings.get(name).map(|path| pod.host_path(path));
+    let ca = host_path("trusted-ca-file").unwrap_or_else(|| CA.into());
     let etcd_pki = parent(&ca);
     let pki = parent(etcd_pki);
     // Prefer the API server's certificate. etcd's server certificate works as a fallback.
@@ -47,41 +47,41 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     ]
     .map(|name| (format!("{name}.crt"), format!("{name}.key")))
     .into();
-    clients.extend(on_node("cert-file").zip(on_node("key-file")));
+    clients.extend(host_path("cert-file").zip(host_path("key-file")));
     // `certificatesDir` can move the whole PKI, including the cluster CA.
-    let is_elsewhere = !format!("{pki}/").starts_with(&format!("{CONFIG_DIR}/"))
+    let has_custom_pki = !format!("{pki}/").starts_with(&format!("{CONFIG_DIR}/"))
         && ca == format!("{pki}/etcd/ca.crt")
         && files.exists(&format!("{pki}/ca.crt"));
     let mut resources = vec![CONFIG_DIR.to_string()];
     resources.extend(KUBELET_PATHS.map(String::from));
-    resources.extend(is_elsewhere.then(|| pki.to_string()));
+    resources.extend(has_custom_pki.then(|| pki.to_string()));
     let member = MemberCandidate {
         platform: Platform::Kubeadm,
         found_in: vec![MANIFEST.into()],
         endpoint,
         clients,
-        data_dir: on_node("data-dir"),
+        data_dir: host_path("data-dir"),
         ca: Some(ca),
         resources,
         api_server: ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST),
         files,
     };
-    let mut found = member.resolve()?;
-    found.metrics_urls = settings.metrics_urls();
-    found.not_archived.extend(missing_kubelet_warning(files));
-    Ok(Some(found))
+    let mut etcd = member.resolve()?;
+    etcd.metrics_urls = settings.metrics_urls();
+    etcd.not_archived.extend(missing_kubelet_warning(files));
+    Ok(Some(etcd))
 }
 
 /// The etcd-related settings in kubeadm's `ClusterConfiguration`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClusterConfiguration {
+pub struct KubeadmEtcdSettings {
     /// The path of etcd's CA certificate, if etcd is external.
     pub etcd_ca_file: Option<String>,
     /// True if a dedicated user owns etcd's data.
-    pub etcd_has_a_user: bool,
+    pub has_etcd_user: bool,
 }
 
-impl ClusterConfiguration {
+impl KubeadmEtcdSettings {
     /// Parses the YAML stored in the cluster. Invalid input yields the defaults.
     #[must_use]
     pub fn parse(text: &str) -> Self {
@@ -104,9 +104,9 @@ impl ClusterConfiguration {
         }
         let read: Text = serde_saphyr::from_str(text).unwrap_or_default();
         let is_rootless = read.feature_gates.get(ROOTLESS_FEATURE_GATE) == Some(&true);
-        ClusterConfiguration {
+        KubeadmEtcdSettings {
             etcd_ca_file: read.etcd.external.ca_file,
-            etcd_has_a_user: is_rootless || read.certificates_dir == KUBESPRAY_PKI,
+            has_etcd_user: is_rootless || read.certificates_dir == KUBESPRAY_PKI,
         }
     }
 }
@@ -127,11 +127,11 @@ mod tests {
     #[test]
     fn parses_etcd_ca_and_data_owner() {
         let read = |text: &str| {
-            let ClusterConfiguration {
+            let KubeadmEtcdSettings {
                 etcd_ca_file,
-                etcd_has_a_user,
-            } = ClusterConfiguration::parse(text);
-            (etcd_ca_file, etcd_has_a_user)
+                has_etcd_user,
+            } = KubeadmEtcdSettings::parse(text);
+            (etcd_ca_file, has_etcd_user)
         };
         let kubespray = "kind: ClusterConfiguration\ncertificatesDir: /etc/kubernetes/ssl\n\
             etcd:\n  external:\n    caFile: /etc/ssl/etcd/ssl/ca.pem\n    endpoints: [https://10.0.0.5:2379]\n";

@@ -1,10 +1,10 @@
 //! Defines the result of etcd detection and its errors.
 
-use super::api_server::{ApiServerConfig, ReferencedFile};
+use super::api_server_files::{ApiServerConfig, ReferencedFile};
 use super::node_files::{NodeFiles, normalize_path, parent};
 use super::static_pod::StaticPod;
 use crate::additional_etcds::AdditionalEtcd;
-use kubernetes_objects::encryption::{self, EncryptedResources};
+use kubernetes_objects::encryption_config::{self, EncryptedResources};
 use serde::{Deserialize, Serialize};
 use std::io;
 use text::shell::ShellCommand;
@@ -123,7 +123,7 @@ impl LocatedEtcd {
             Ok(None) => return,
             Err(error) => return self.missing.push(format!("{path}: {error}")),
         };
-        match encryption::parse(&text) {
+        match encryption_config::parse(&text) {
             Ok(encryption) => self.encryption = encryption,
             Err(problem) => self.missing.push(format!(
                 "cannot read the encryption key names: {path}: {problem}"
@@ -136,7 +136,7 @@ impl LocatedEtcd {
         self.kubernetes = server.version;
         for file in server.files {
             let ReferencedFile { path, flag } = &file;
-            let Some(real) = files.resolve_file(path) else {
+            let Some(resolved) = files.resolve_file(path) else {
                 let problem = format!(
                     "cannot archive {path} (referenced by kube-apiserver's --{flag} flag): \
                      it does not exist, is not a regular file, or is not visible to this \
@@ -150,15 +150,15 @@ impl LocatedEtcd {
                 continue;
             };
             let is_inside = |dir: &String| {
-                let rest = real.strip_prefix(dir.as_str());
+                let rest = resolved.strip_prefix(dir.as_str());
                 rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             };
             if !self.resources.iter().any(is_inside) {
-                self.resources.push(real.clone());
+                self.resources.push(resolved.clone());
             }
-            if real != normalize_path(path) {
+            if resolved != normalize_path(path) {
                 let note = format!(
-                    "{path}: resolves to {real} through a symlink; archiving the target instead"
+                    "{path}: resolves to {resolved} through a symlink; archiving the target instead"
                 );
                 self.missing.push(note);
             }
@@ -224,10 +224,10 @@ pub(super) fn read_static_pod(
 }
 
 /// Builds the error message for a directory that pods mount only with `--node-directory`.
-pub(super) fn not_visible_message(what: &str, dir: &str) -> String {
+pub(super) fn not_visible_message(subject: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
     format!(
-        "{what} does not exist or is not visible to this process. To mount it into the backup \
+        "{subject} does not exist or is not visible to this process. To mount it into the backup \
          pods, reinstall the operator with {flag}"
     )
 }
@@ -250,15 +250,16 @@ pub(super) struct MemberCandidate<'f> {
 
 impl MemberCandidate<'_> {
     fn missing_ca_message(&self, ca: &str) -> String {
-        let what = format!("the CA certificate {ca}");
-        let own = parent(ca);
-        if own.is_empty() || self.files.exists(own) {
-            return format!("{what} does not exist");
+        let subject = format!("the CA certificate {ca}");
+        let ca_dir = parent(ca);
+        if ca_dir.is_empty() || self.files.exists(ca_dir) {
+            return format!("{subject} does not exist");
         }
         // The client certificate's directory often contains the CA's, so one mount covers both.
         let clients = self.clients.first().map(|(cert, _)| parent(cert));
-        let all = clients.filter(|dir| !dir.is_empty() && own.starts_with(&format!("{dir}/")));
-        not_visible_message(&what, all.unwrap_or(own))
+        let common_dir =
+            clients.filter(|dir| !dir.is_empty() && ca_dir.starts_with(&format!("{dir}/")));
+        not_visible_message(&subject, common_dir.unwrap_or(ca_dir))
     }
 
     /// Checks that the certificates exist and collects the files to archive.

@@ -3,7 +3,7 @@
 //!
 //! The archive matches MicroShift's own backup, minus etcd's data, plus the configuration.
 
-use super::api_server::ApiServerConfig;
+use super::api_server_files::ApiServerConfig;
 use super::node_files::NodeFiles;
 use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
 use serde::Deserialize;
@@ -27,7 +27,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     }
     let signer = format!("{DATA_DIR}/certs/etcd-signer");
     let client = format!("{signer}/apiserver-etcd-client/client");
-    let below = [
+    let data_paths = [
         "certs",
         "resources",
         "kubelet-plugins",
@@ -35,7 +35,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         ".nodename",
     ];
     let resources = std::iter::once(CONFIG_DIR.to_string())
-        .chain(below.map(|path| format!("{DATA_DIR}/{path}")));
+        .chain(data_paths.map(|path| format!("{DATA_DIR}/{path}")));
     let member = MemberCandidate {
         platform: Platform::MicroShift,
         found_in: vec![data_dir.clone()],
@@ -80,7 +80,7 @@ pub const VERSION_FILE: &str = "/var/lib/microshift/version";
 #[must_use]
 pub fn version_tag(text: &str) -> Option<String> {
     let version = match serde_json::from_str::<DataVersion>(text) {
-        Ok(found) => found.version,
+        Ok(parsed) => parsed.version,
         Err(_) => text.trim().to_string(),
     };
     let is_version = version.starts_with(|c: char| c.is_ascii_digit());

@@ -19,7 +19,7 @@ pub trait NodeFiles {
 /// Why the manifest or configuration file of a component cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct InvalidDefinition(pub(crate) String);
+pub struct InvalidComponentConfig(pub(crate) String);
 
 /// Describes a YAML error without quoting the file, which may contain tokens. The message ends up
 /// in logs, events and metrics.

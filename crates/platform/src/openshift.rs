@@ -9,7 +9,7 @@
 //! `static-pod-resources`, because the script would overwrite newer certificates with it. etcd's
 //! revision contains all of etcd's certificates.
 
-use super::api_server::ApiServerConfig;
+use super::api_server_files::ApiServerConfig;
 use super::node_files::NodeFiles;
 use super::static_pod::StaticPod;
 use crate::etcd_settings::{FlagSettings, local_url};
@@ -70,22 +70,22 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         api_server: ApiServerConfig::default(),
         files,
     };
-    let mut found = member.resolve()?;
-    found.archive_root = CONFIG_DIR.into();
+    let mut etcd = member.resolve()?;
+    etcd.archive_root = CONFIG_DIR.into();
     for component in COMPONENTS {
         match revision_dir(files, component)? {
             Some(dir) => {
                 if component == API_SERVER {
-                    found.read_encryption(&format!("{dir}/{ENCRYPTION_CONFIG}"), files);
+                    etcd.read_encryption(&format!("{dir}/{ENCRYPTION_CONFIG}"), files);
                 }
-                found.resources.push(dir);
+                etcd.resources.push(dir);
             }
-            None => found.missing.push(format!(
+            None => etcd.missing.push(format!(
                 "{component} is missing from the archive: {RESOURCES}/{component}-pod-N does not exist"
             )),
         }
     }
-    Ok(Some(found))
+    Ok(Some(etcd))
 }
 
 /// Extracts the endpoint from etcd's start script. etcd listens on all addresses, but in the oldest

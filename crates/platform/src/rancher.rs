@@ -6,7 +6,7 @@
 //! etcd's configuration names only the server certificate; the client certificate is in the same
 //! directory. The archive includes the cluster token, because a snapshot is unusable without it.
 
-use super::api_server::ApiServerConfig;
+use super::api_server_files::ApiServerConfig;
 use super::node_files::{NodeFiles, describe_yaml_error, parent};
 use super::systemd_unit::{SystemdUnit, expand_command_line, last_value};
 use crate::etcd_settings::{FlagSettings, parse_flags};
@@ -67,7 +67,7 @@ pub(super) fn find_k3s(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Pla
 
 /// How a k3s or RKE2 server is started, as needed to build its `--cluster-reset` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RancherServer {
+pub struct RancherServerConfig {
     /// The name of the binary.
     pub name: &'static str,
     /// The service name, without `.service`.
@@ -77,32 +77,32 @@ pub struct RancherServer {
     /// The unit's environment files that exist.
     pub environment_files: Vec<String>,
     /// True if the unit sets variables with `Environment=`.
-    pub has_own_variables: bool,
+    pub has_unit_variables: bool,
     pub is_installed: bool,
     pub data_dir: String,
     /// The host that etcd advertises to clients, if known.
     pub address: Option<String>,
     /// The configuration files that name a server to join.
-    pub joins_by: Vec<String>,
+    pub join_files: Vec<String>,
     /// True if an environment variable names a server to join.
     pub has_join_variable: bool,
 }
 
-impl RancherServer {
+impl RancherServerConfig {
     /// Returns the settings of a default installation, or `None` for other platforms.
     #[must_use]
     pub fn with_defaults(platform: Platform, address: Option<String>) -> Option<Self> {
         let Distribution { name, unit, .. } = distribution(platform)?;
-        Some(RancherServer {
+        Some(RancherServerConfig {
             name,
             unit,
             command: format!("{name} server"),
             environment_files: Vec::new(),
-            has_own_variables: false,
+            has_unit_variables: false,
             is_installed: true,
             data_dir: default_data_dir(name),
             address,
-            joins_by: Vec::new(),
+            join_files: Vec::new(),
             has_join_variable: false,
         })
     }
@@ -160,14 +160,16 @@ fn distribution(platform: Platform) -> Option<Distribution> {
 pub fn read_server(
     files: &dyn NodeFiles,
     platform: Platform,
-) -> Result<Option<RancherServer>, PlatformError> {
+) -> Result<Option<RancherServerConfig>, PlatformError> {
     let Some(distribution) = distribution(platform) else {
         return Ok(None);
     };
     let Distribution { name, unit, .. } = distribution;
-    let own = SystemdUnit::read(files, unit)?;
+    let service = SystemdUnit::read(files, unit)?;
     // Strip the prefixes that only systemd understands (`systemd.service(5)`).
-    let command = own.command.trim_start_matches(['-', '@', ':', '+', '!']);
+    let command = service
+        .command
+        .trim_start_matches(['-', '@', ':', '+', '!']);
     // The installer's unit ends with a line continuation.
     let command = command.trim_end_matches(['\\', ' ', '\t']);
     let configured = read_effective_config(files, &distribution)?;
@@ -177,23 +179,23 @@ pub fn read_server(
     let member = read_node_file(files, &format!("{data_dir}/server/db/etcd/config"))?;
     let member = member.and_then(|text| FlagSettings::from_config_file(&text).ok());
     let urls = member.and_then(|member| member.get("advertise-client-urls").cloned());
-    Ok(Some(RancherServer {
+    Ok(Some(RancherServerConfig {
         name,
         unit,
-        has_own_variables: own.has_variables(),
-        is_installed: !own.paths.is_empty(),
+        has_unit_variables: service.has_variables(),
+        is_installed: !service.paths.is_empty(),
         command: if command.is_empty() {
             format!("{name} server")
         } else {
             command.into()
         },
-        environment_files: own
+        environment_files: service
             .environment_files
             .into_iter()
             .filter(|path| files.exists(path))
             .collect(),
         address: urls.as_deref().and_then(first_url_host).map(String::from),
-        joins_by: configured.joins_by,
+        join_files: configured.join_files,
         has_join_variable: configured.has_join_variable,
         data_dir,
     }))
@@ -264,7 +266,7 @@ fn find(
         let tls = parent(ca);
         (format!("{tls}/client.crt"), format!("{tls}/client.key"))
     });
-    let own_dir = format!("/etc/rancher/{name}");
+    let config_dir = format!("/etc/rancher/{name}");
     // RKE2 writes the API server's flags into a static pod manifest; k3s embeds the API server.
     let mut api_server = match distribution.platform {
         Platform::Rke2 => ApiServerConfig::from_manifest(
@@ -273,17 +275,22 @@ fn find(
         ),
         _ => {
             let flags = &configured.api_server_flags;
-            ApiServerConfig::from_flags(&own_dir, flags, &|path| path.into(), files)
+            ApiServerConfig::from_flags(&config_dir, flags, &|path| path.into(), files)
         }
     };
-    let own = || format!("{data_dir}/server/cred/encryption-config.json");
-    api_server.encryption.get_or_insert_with(own);
-    let mut resources = vec![own_dir.clone(), "/etc/rancher/node".into()];
+    let default_path = || format!("{data_dir}/server/cred/encryption-config.json");
+    api_server.encryption.get_or_insert_with(default_path);
+    let mut resources = vec![config_dir.clone(), "/etc/rancher/node".into()];
     resources.extend(SERVER_RESOURCES.map(|path| format!("{data_dir}/server/{path}")));
-    let below = distribution.resources.iter();
-    resources.extend(below.map(|path| format!("{data_dir}/{path}")));
-    let is_own = |path: &String| path.starts_with(&format!("{own_dir}/"));
-    resources.extend(configured.files.into_iter().filter(|path| !is_own(path)));
+    let extra = distribution.resources.iter();
+    resources.extend(extra.map(|path| format!("{data_dir}/{path}")));
+    let in_config_dir = |path: &String| path.starts_with(&format!("{config_dir}/"));
+    resources.extend(
+        configured
+            .files
+            .into_iter()
+            .filter(|path| !in_config_dir(path)),
+    );
     let member = MemberCandidate {
         platform: distribution.platform,
         found_in,
@@ -300,9 +307,9 @@ fn find(
         api_server,
         files,
     };
-    let mut found = member.resolve()?;
-    found.metrics_urls = settings.metrics_urls();
-    Ok(Some(found))
+    let mut etcd = member.resolve()?;
+    etcd.metrics_urls = settings.metrics_urls();
+    Ok(Some(etcd))
 }
 
 /// Fails if this is a server without a local etcd, or if its data directory is not visible. A
@@ -315,9 +322,9 @@ pub(super) fn reject_server_without_etcd(files: &dyn NodeFiles) -> Result<(), Pl
         if let (Some(data_dir), Some(path)) = (&configured.data_dir, configured.found_in.last())
             && !files.exists(data_dir)
         {
-            let what = format!("the data directory {data_dir}");
+            let subject = format!("the data directory {data_dir}");
             return Err(PlatformError::incomplete(path)(not_visible_message(
-                &what, data_dir,
+                &subject, data_dir,
             )));
         }
         let data_dir = configured.data_dir;
@@ -375,7 +382,7 @@ struct EffectiveConfig {
     /// The paths under `/etc` that may hold startup settings.
     files: Vec<String>,
     /// The configuration files that name a server to join.
-    joins_by: Vec<String>,
+    join_files: Vec<String>,
     /// True if an environment variable names a server to join.
     has_join_variable: bool,
 }
@@ -397,32 +404,32 @@ fn read_effective_config(
     let config_file = config_file
         .or_else(|| variable("CONFIG_FILE"))
         .unwrap_or_else(|| format!("/etc/rancher/{}/config.yaml", distribution.name));
-    let mut found = read_config_files(files, &config_file)?;
-    let in_unit = || unit.paths.clone();
+    let mut config = read_config_files(files, &config_file)?;
+    let unit_paths = || unit.paths.clone();
     if let Some(data_dir) = last_value(&flags, &["data-dir", "d"]) {
-        found.data_dir = Some(data_dir.into());
-        found.found_in = in_unit();
-    } else if found.data_dir.is_none() {
-        found.data_dir = variable("DATA_DIR");
-        if found.data_dir.is_some() {
-            found.found_in = in_unit();
+        config.data_dir = Some(data_dir.into());
+        config.found_in = unit_paths();
+    } else if config.data_dir.is_none() {
+        config.data_dir = variable("DATA_DIR");
+        if config.data_dir.is_some() {
+            config.found_in = unit_paths();
         }
     }
-    found.has_join_variable = variable("URL").is_some();
-    let of_api_server = flags
+    config.has_join_variable = variable("URL").is_some();
+    let api_server_args = flags
         .iter()
         .filter(|(flag, _)| flag == "kube-apiserver-arg");
-    found
+    config
         .api_server_flags
-        .extend(of_api_server.map(|(_, flag)| format!("--{flag}")));
-    found.data_dir = found
+        .extend(api_server_args.map(|(_, flag)| format!("--{flag}")));
+    config.data_dir = config
         .data_dir
         .map(|dir| dir.trim_end_matches('/').to_string());
-    let parts = format!("{config_file}.d");
-    found.files = unit.paths;
-    found.files.extend([config_file, parts]);
-    found.files.retain(|path| path.starts_with("/etc/"));
-    Ok(found)
+    let drop_in_dir = format!("{config_file}.d");
+    config.files = unit.paths;
+    config.files.extend([config_file, drop_in_dir]);
+    config.files.retain(|path| path.starts_with("/etc/"));
+    Ok(config)
 }
 
 /// Reads a configuration file and the drop-ins in its `.d` directory.
@@ -432,12 +439,12 @@ fn read_config_files(
 ) -> Result<EffectiveConfig, PlatformError> {
     let mut paths = vec![config_file.to_string()];
     // Drop-ins are read in name order, and the last one wins.
-    let parts = format!("{config_file}.d");
+    let drop_in_dir = format!("{config_file}.d");
     let is_yaml = |name: &&String| name.ends_with(".yaml") || name.ends_with(".yml");
-    let names = files.list_dir(&parts);
+    let names = files.list_dir(&drop_in_dir);
     let drop_ins = names.iter().filter(is_yaml);
-    paths.extend(drop_ins.map(|name| format!("{parts}/{name}")));
-    let mut found = EffectiveConfig::default();
+    paths.extend(drop_ins.map(|name| format!("{drop_in_dir}/{name}")));
+    let mut merged = EffectiveConfig::default();
     for path in paths {
         let text = read_node_file(files, &path)?.unwrap_or_default();
         if text.trim().is_empty() {
@@ -449,19 +456,19 @@ fn read_config_files(
             continue;
         };
         if config.server.is_some() {
-            found.joins_by.push(path.clone());
+            merged.join_files.push(path.clone());
         }
         if let Some(data_dir) = config.data_dir {
-            found.data_dir = Some(data_dir);
-            found.found_in = vec![path];
+            merged.data_dir = Some(data_dir);
+            merged.found_in = vec![path];
         }
         let flags = config.api_server_flags.into_iter();
         let flags = flags.chain(config.more_api_server_flags);
-        found
+        merged
             .api_server_flags
             .extend(flags.flat_map(ApiServerArgs::into_args));
     }
-    Ok(found)
+    Ok(merged)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Parses a static pod manifest and maps container paths to host paths.
 
-use super::node_files::{InvalidDefinition, describe_yaml_error};
+use super::node_files::{InvalidComponentConfig, describe_yaml_error};
 use crate::etcd_settings::FlagSettings;
 use kubernetes_objects::null_as_default;
 use serde::Deserialize;
@@ -75,9 +75,9 @@ pub(super) struct StaticPod {
 
 impl StaticPod {
     /// Parses a manifest and selects the container called `name`.
-    pub(super) fn parse(manifest: &str, name: &str) -> Result<Self, InvalidDefinition> {
+    pub(super) fn parse(manifest: &str, name: &str) -> Result<Self, InvalidComponentConfig> {
         let pod: Pod = serde_saphyr::from_str(manifest)
-            .map_err(|error| InvalidDefinition(describe_yaml_error(&error)))?;
+            .map_err(|error| InvalidComponentConfig(describe_yaml_error(&error)))?;
         let PodSpec {
             containers,
             volumes,
@@ -85,7 +85,9 @@ impl StaticPod {
         let container = containers
             .into_iter()
             .find(|container| container.name == name)
-            .ok_or_else(|| InvalidDefinition(format!("the pod has no container named {name}")))?;
+            .ok_or_else(|| {
+                InvalidComponentConfig(format!("the pod has no container named {name}"))
+            })?;
         Ok(StaticPod { container, volumes })
     }
 
@@ -126,7 +128,7 @@ impl StaticPod {
             .filter(|mount| mount.strip_mount_path(path).is_some())
             .max_by_key(|mount| mount.path.trim_end_matches('/').len());
         let host = mount.and_then(|mount| {
-            let volume = self.volumes.iter().find(|one| one.name == mount.name)?;
+            let volume = self.volumes.iter().find(|entry| entry.name == mount.name)?;
             let host = volume.host.as_ref()?.path.trim_end_matches('/');
             let part = mount.part.as_deref().filter(|part| !part.is_empty());
             let part = part.map_or_else(String::new, |part| format!("/{part}"));

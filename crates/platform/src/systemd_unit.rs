@@ -176,8 +176,8 @@ fn split_quoted(text: &str) -> Vec<String> {
 }
 
 /// Returns the last value that is assigned to any of `names`, unless it is empty.
-pub(super) fn last_value<'v>(all: &'v [(String, String)], names: &[&str]) -> Option<&'v str> {
-    let (_, value) = all
+pub(super) fn last_value<'v>(pairs: &'v [(String, String)], names: &[&str]) -> Option<&'v str> {
+    let (_, value) = pairs
         .iter()
         .rfind(|(name, _)| names.contains(&name.as_str()))?;
     Some(value.as_str()).filter(|value| !value.is_empty())

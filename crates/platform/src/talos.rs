@@ -4,7 +4,7 @@
 //! Nothing is archived, because the rest of the control plane derives from the machine
 //! configuration, which `talosctl` manages.
 
-use super::api_server::ApiServerConfig;
+use super::api_server_files::ApiServerConfig;
 use super::node_files::NodeFiles;
 use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError};
 

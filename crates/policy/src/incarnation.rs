@@ -42,7 +42,7 @@ struct Incarnation<'c> {
 
 impl<'c> Incarnation<'c> {
     fn add(&mut self, older: &'c BackupCandidate) {
-        self.recorded.extend(&older.recorded_life);
+        self.recorded.extend(&older.recorded_incarnation);
         // An unverified backup may lack records, so its revision may be too low.
         if !older.verified {
             return;
@@ -56,8 +56,8 @@ impl<'c> Incarnation<'c> {
 
     /// Returns whether metadata assigns `older` to this incarnation, or `None` if it does not say.
     fn has_recorded(&self, older: &BackupCandidate) -> Option<bool> {
-        let own = older.recorded_life.as_ref()?;
-        let is_same_node = |one: &&RecordedIncarnation| one.node == own.node;
+        let own = older.recorded_incarnation.as_ref()?;
+        let is_same_node = |known: &&RecordedIncarnation| known.node == own.node;
         (self.recorded.iter().any(is_same_node)).then(|| self.recorded.contains(own))
     }
 
@@ -79,47 +79,49 @@ pub fn assign_incarnations(
     compare: &dyn Fn(&BackupCandidate, &BackupCandidate) -> HistoryComparison,
 ) {
     let mut newest_first: Vec<_> = (0..).zip(candidates.iter()).collect();
-    newest_first.sort_by_key(|&(_, one)| Reverse(one.order()));
-    let mut lives: Vec<Incarnation<'_>> = Vec::new();
-    let mut found: BTreeMap<usize, Option<usize>> = BTreeMap::new();
+    newest_first.sort_by_key(|&(_, backup)| Reverse(backup.order()));
+    let mut incarnations: Vec<Incarnation<'_>> = Vec::new();
+    let mut assigned: BTreeMap<usize, Option<usize>> = BTreeMap::new();
     let mut last = 0;
-    let mut has_proven = false;
-    for (place, candidate) in newest_first {
+    let mut has_verified = false;
+    for (index, candidate) in newest_first {
         // Backups newer than all verified ones say nothing about those.
-        has_proven |= candidate.verified;
-        if candidate.is_empty() || !has_proven {
-            found.insert(place, Some(last));
+        has_verified |= candidate.verified;
+        if candidate.is_empty() || !has_verified {
+            assigned.insert(index, Some(last));
             continue;
         }
         let mut is_unknown = false;
-        let recorded = lives
+        let recorded = incarnations
             .iter()
-            .position(|life| life.has_recorded(candidate) == Some(true));
-        let own = recorded.or_else(|| {
-            lives.iter().position(|life| {
-                life.has_recorded(candidate).is_none()
-                    && !life.has_lower_revision_than(candidate)
-                    && is_same_incarnation(life.newest, candidate, compare, &mut is_unknown)
+            .position(|incarnation| incarnation.has_recorded(candidate) == Some(true));
+        let matched = recorded.or_else(|| {
+            incarnations.iter().position(|incarnation| {
+                incarnation.has_recorded(candidate).is_none()
+                    && !incarnation.has_lower_revision_than(candidate)
+                    && is_same_incarnation(incarnation.newest, candidate, compare, &mut is_unknown)
             })
         });
-        if own.is_none() && is_unknown {
-            found.insert(place, None);
+        if matched.is_none() && is_unknown {
+            assigned.insert(index, None);
             continue;
         }
-        last = own.unwrap_or(lives.len()).min(MAX_INCARNATIONS - 1);
-        found.insert(place, Some(last));
-        match lives.get_mut(last) {
-            Some(life) => life.add(candidate),
-            None => lives.push(Incarnation {
+        last = matched
+            .unwrap_or(incarnations.len())
+            .min(MAX_INCARNATIONS - 1);
+        assigned.insert(index, Some(last));
+        match incarnations.get_mut(last) {
+            Some(incarnation) => incarnation.add(candidate),
+            None => incarnations.push(Incarnation {
                 newest: candidate,
-                recorded: candidate.recorded_life.iter().collect(),
+                recorded: candidate.recorded_incarnation.iter().collect(),
                 lowest: BTreeMap::from([(candidate.member_id.as_str(), candidate.revision)]),
             }),
         }
     }
-    for (place, life) in found {
-        if let Some(candidate) = candidates.get_mut(place) {
-            candidate.life = life;
+    for (index, incarnation) in assigned {
+        if let Some(candidate) = candidates.get_mut(index) {
+            candidate.incarnation = incarnation;
         }
     }
 }
@@ -140,24 +142,24 @@ pub fn incarnation_name(
         return None;
     }
     let mut newest: BTreeMap<&str, &BackupCandidate> = BTreeMap::new();
-    for one in candidates.iter().filter(|one| one.name != new.name) {
-        let recorded = one.recorded_life.as_ref();
+    for backup in candidates.iter().filter(|backup| backup.name != new.name) {
+        let recorded = backup.recorded_incarnation.as_ref();
         let Some(recorded) = recorded.filter(|recorded| recorded.node == node) else {
             continue;
         };
-        let known = newest.entry(&recorded.first).or_insert(one);
-        if (one.verified, one.order()) > (known.verified, known.order()) {
-            *known = one;
+        let known = newest.entry(&recorded.first).or_insert(backup);
+        if (backup.verified, backup.order()) > (known.verified, known.order()) {
+            *known = backup;
         }
     }
-    let mut lives: Vec<_> = newest.into_iter().collect();
-    lives.sort_by_key(|&(_, one)| Reverse(one.order()));
+    let mut incarnations: Vec<_> = newest.into_iter().collect();
+    incarnations.sort_by_key(|&(_, backup)| Reverse(backup.order()));
     let mut is_unknown = false;
-    let own = lives.into_iter().find(|(_, newest)| {
-        let has_fallen = newest.member_id == new.member_id && newest.revision > new.revision;
-        !has_fallen && is_same_incarnation(new, newest, compare, &mut is_unknown)
+    let matched = incarnations.into_iter().find(|(_, newest)| {
+        let has_regressed = newest.member_id == new.member_id && newest.revision > new.revision;
+        !has_regressed && is_same_incarnation(new, newest, compare, &mut is_unknown)
     });
-    match own {
+    match matched {
         Some((name, _)) => Some(name.into()),
         None if is_unknown => None,
         None => Some(new.name.clone()),
@@ -170,7 +172,7 @@ fn is_same_incarnation(
     compare: &dyn Fn(&BackupCandidate, &BackupCandidate) -> HistoryComparison,
     is_unknown: &mut bool,
 ) -> bool {
-    let is_other = |(one, other): (&String, &String)| one != other;
+    let is_other = |(uid, other): (&String, &String)| uid != other;
     let is_other_cluster = newer.cluster_id != older.cluster_id
         || (newer.cluster_uid.as_ref().zip(older.cluster_uid.as_ref())).is_some_and(is_other);
     if is_other_cluster || !fits_same_raft_log(newer, older) {
@@ -194,15 +196,16 @@ fn is_same_incarnation(
 /// Returns whether both backups can be states of the same Raft log. All members apply the same
 /// entries in order, and an entry creates at most one revision. A restore resets the index, but not
 /// the revision.
-fn fits_same_raft_log(one: &BackupCandidate, other: &BackupCandidate) -> bool {
-    let (Some(index), Some(other_index)) = (one.consistent_index, other.consistent_index) else {
+fn fits_same_raft_log(first: &BackupCandidate, second: &BackupCandidate) -> bool {
+    let (Some(index), Some(second_index)) = (first.consistent_index, second.consistent_index)
+    else {
         return true;
     };
-    let entries = i128::from(index) - i128::from(other_index);
-    let revisions = i128::from(one.revision) - i128::from(other.revision);
+    let entries = i128::from(index) - i128::from(second_index);
+    let revisions = i128::from(first.revision) - i128::from(second.revision);
     // Count from the earlier state to the later one.
     let revisions = if entries < 0 { -revisions } else { revisions };
     // At the same index, either state can be the earlier one.
-    let least = if entries == 0 { -REVISION_SLACK } else { 0 };
-    (least..=entries.abs() + REVISION_SLACK).contains(&revisions)
+    let min = if entries == 0 { -REVISION_SLACK } else { 0 };
+    (min..=entries.abs() + REVISION_SLACK).contains(&revisions)
 }

@@ -8,15 +8,15 @@
 //! - [`schedule`]: when backups and uploads are due, and when they are stale.
 //! - [`retention`], [`scrub`]: which backups to retain, and which one to scrub next.
 //! - [`incarnation`]: groups backups by the span between two resets or restores of etcd.
-//! - [`selection`], [`point_in_time`]: choose the backup to restore, and parse times.
+//! - [`select_latest`], [`time_parser`]: choose the backup to restore, and parse times.
 //! - [`quota`]: how full etcd is.
 
 pub mod failure_reason;
 pub mod incarnation;
 pub mod metadata;
-pub mod point_in_time;
 pub mod quota;
 pub mod retention;
 pub mod schedule;
 pub mod scrub;
-pub mod selection;
+pub mod select_latest;
+pub mod time_parser;

@@ -4,7 +4,7 @@
 //! metadata of every other.
 
 use jiff::Timestamp;
-use kubernetes_objects::encryption::EncryptedResources;
+use kubernetes_objects::encryption_config::EncryptedResources;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -73,17 +73,17 @@ pub struct BackupMetadata {
     /// What is not backed up on the node, and why: other etcd clusters, or v2 API data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_backed_up: Vec<String>,
-    pub member: MemberMetadata,
+    pub member: SourceMemberMetadata,
     /// The Kubernetes cluster's identity. Absent in older metadata, without Kubernetes, and if
     /// namespaces are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<ClusterMetadata>,
+    pub cluster: Option<KubernetesClusterIdentity>,
     /// The cluster incarnation, named after its first backup on this node. Absent in older metadata
     /// and for an empty etcd.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub life: Option<String>,
+    #[serde(rename = "life", default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<String>,
     /// All cluster members, as known to `member`.
-    pub members: Vec<ClusterMember>,
+    pub members: Vec<RecordedClusterMember>,
     /// Whether the backup is known to contain every change acknowledged before the run. This
     /// requires a quorum.
     pub linearized: bool,
@@ -143,8 +143,8 @@ pub struct BackupMetadata {
     pub took_ms: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The SHA-256 of this file with these 64 hex digits zeroed. Set by [`BackupMetadata::to_json`], and
-    /// required since version 2.
+    /// The SHA-256 of this file with these 64 hex digits zeroed. Set by
+    /// [`BackupMetadata::to_json`], and required since version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record_sha256: Option<String>,
 }
@@ -166,7 +166,9 @@ pub enum MetadataError {
 impl BackupMetadata {
     /// Returns what the backup does not contain, worded for display.
     pub fn omissions(&self) -> impl Iterator<Item = &str> {
-        self.not_backed_up.iter().map(|one| not_backed_up_text(one))
+        self.not_backed_up
+            .iter()
+            .map(|note| not_backed_up_text(note))
     }
 
     /// Returns the bytes written for this backup, excluding shared pages.
@@ -235,26 +237,26 @@ impl BackupMetadata {
 #[must_use]
 pub fn with_digest(text: &str) -> String {
     let mut text = text.to_string();
-    if let Some((digest, place)) = compute_digest(&text) {
-        text.replace_range(place..place + DIGEST_DIGITS, &digest);
+    if let Some((digest, offset)) = compute_digest(&text) {
+        text.replace_range(offset..offset + DIGEST_DIGITS, &digest);
     }
     text
 }
 
 /// Returns the SHA-256 of `text` with its last checksum zeroed, and that checksum's offset.
 fn compute_digest(text: &str) -> Option<(String, usize)> {
-    let place = text.rfind(DIGEST_KEY)? + DIGEST_KEY.len();
-    let rest = text.get(place + DIGEST_DIGITS..)?;
+    let offset = text.rfind(DIGEST_KEY)? + DIGEST_KEY.len();
+    let rest = text.get(offset + DIGEST_DIGITS..)?;
     let mut hash = Context::new(&SHA256);
-    hash.update(text.get(..place)?.as_bytes());
+    hash.update(text.get(..offset)?.as_bytes());
     hash.update("0".repeat(DIGEST_DIGITS).as_bytes());
     hash.update(rest.as_bytes());
-    Some((hex(hash.finish().as_ref()), place))
+    Some((hex(hash.finish().as_ref()), offset))
 }
 
 /// The member that a backup was taken from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberMetadata {
+pub struct SourceMemberMetadata {
     /// In hexadecimal.
     pub id: String,
     /// Empty if the member is not in the member list.
@@ -267,14 +269,14 @@ pub struct MemberMetadata {
 
 /// A cluster's identity, from its `kube-system` namespace. Restores and clones preserve it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterMetadata {
+pub struct KubernetesClusterIdentity {
     pub uid: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterMember {
+pub struct RecordedClusterMember {
     /// In hexadecimal.
     pub id: String,
     /// Empty if the member has never started.

@@ -45,19 +45,21 @@ pub fn plan_scrub(
     if read.values().copied().filter(known).any(is_recent) {
         return ScrubPlan::default();
     }
-    let last_read = |one: &ScrubCandidate| {
-        let times = [Some(one.finished_at), read.get(&one.name).copied()];
+    let last_read = |backup: &ScrubCandidate| {
+        let times = [Some(backup.finished_at), read.get(&backup.name).copied()];
         times.into_iter().flatten().filter(known).max()
     };
     let mut order: Vec<_> = kept.iter().collect();
-    order.sort_by_key(|one| last_read(one));
-    let (damaged, whole): (Vec<_>, Vec<_>) = order.into_iter().partition(|one| one.is_damaged);
-    let names = |all: &[&ScrubCandidate]| all.iter().map(|one| one.name.clone()).collect();
+    order.sort_by_key(|backup| last_read(backup));
+    let (damaged, intact): (Vec<_>, Vec<_>) =
+        order.into_iter().partition(|backup| backup.is_damaged);
+    let names =
+        |backups: &[&ScrubCandidate]| backups.iter().map(|backup| backup.name.clone()).collect();
     let mut due = ScrubPlan {
         damaged: names(&damaged),
         ..ScrubPlan::default()
     };
-    if let Some((next, others)) = whole.split_first()
+    if let Some((next, others)) = intact.split_first()
         && !last_read(next).is_some_and(is_recent)
     {
         due.next = Some(next.name.clone());
@@ -74,13 +76,13 @@ mod tests {
         Timestamp::from_second(hour * 3600).unwrap()
     }
 
-    fn kept(all: &[(&str, i64)]) -> Vec<ScrubCandidate> {
-        let all = all.iter().map(|(name, finished)| ScrubCandidate {
+    fn kept(backups: &[(&str, i64)]) -> Vec<ScrubCandidate> {
+        let backups = backups.iter().map(|(name, finished)| ScrubCandidate {
             name: (*name).into(),
             finished_at: hour(*finished),
             is_damaged: false,
         });
-        all.collect()
+        backups.collect()
     }
 
     #[test]
@@ -101,11 +103,14 @@ mod tests {
 
     #[test]
     fn recent_and_corrupt_backups_are_not_next() {
-        let mut all = kept(&[("a", 30), ("b", 47), ("c", 40)]);
+        let mut backups = kept(&[("a", 30), ("b", 47), ("c", 40)]);
         let nothing = BTreeMap::new();
-        assert_eq!(plan_scrub(&all, &nothing, hour(48)), ScrubPlan::default());
-        all[2].is_damaged = true;
-        let found = plan_scrub(&all, &nothing, hour(54));
+        assert_eq!(
+            plan_scrub(&backups, &nothing, hour(48)),
+            ScrubPlan::default()
+        );
+        backups[2].is_damaged = true;
+        let found = plan_scrub(&backups, &nothing, hour(54));
         assert_eq!(found.next.as_deref(), Some("a"));
         assert_eq!(
             (found.others, found.damaged),
@@ -115,8 +120,11 @@ mod tests {
 
     #[test]
     fn future_timestamps_do_not_block_scrubbing() {
-        let all = kept(&[("a", 9000)]);
+        let backups = kept(&[("a", 9000)]);
         let read = BTreeMap::from([("a".to_string(), hour(9001))]);
-        assert_eq!(plan_scrub(&all, &read, hour(48)).next.as_deref(), Some("a"));
+        assert_eq!(
+            plan_scrub(&backups, &read, hour(48)).next.as_deref(),
+            Some("a")
+        );
     }
 }

@@ -31,9 +31,9 @@ pub enum QueryError {
     #[error("{} is not an {ENCRYPTION_CONFIGURATION}", .0.display())]
     InvalidEncryptionConfig(PathBuf),
     #[error("{0}")]
-    InvalidSelector(kubernetes_objects::selection::InvalidSelection),
+    InvalidSelector(kubernetes_objects::object_selection::InvalidResourceArgs),
     #[error("{0}")]
-    UnknownUpgrade(upgrade_check::VersionError),
+    UnknownUpgrade(upgrade_check::KubernetesVersionError),
     #[error(
         "--at cannot be used with --from: a backup or snapshot captures only one point in time"
     )]
@@ -62,13 +62,13 @@ pub enum QueryError {
     )]
     UnknownResource(String),
     #[error(
-        "no deletions of {what:?} found{}{}; specify a time instead of {BEFORE_DELETION}, for \
+        "no deletions of {resources:?} found{}{}; specify a time instead of {BEFORE_DELETION}, for \
          example --at 1h",
         .namespace.as_ref().map_or_else(String::new, |name| format!(" in namespace {name}")),
         .since.map_or_else(|| " in the recorded history".into(), |since| format!(" since {since}"))
     )]
     NoDeletions {
-        what: String,
+        resources: String,
         namespace: Option<String>,
         since: Option<Timestamp>,
     },

@@ -1,17 +1,17 @@
 //! Answers queries about the past state of a cluster: `get`, `history`, `diff`, `top` and
 //! `upgrade-check`.
 //!
-//! - [`ClusterHistory`]: the queries. Results go to a [`LineSink`], and warnings to a
+//! - [`ClusterHistory`]: the queries. Results go to a [`ResultLineSink`], and warnings to a
 //!   [`WarningHandler`].
 //! - [`local`]: reads a backup directory or one snapshot.
 //! - `remote` (feature `kubernetes`): runs the same queries in the pods of backup servers.
 //! - [`result_line`]: the results, which are also the wire format between the two.
-//! - [`raw`]: queries for plain etcd keys.
+//! - [`raw_keys`]: queries for plain etcd keys.
 
 mod error;
 pub mod local;
 mod query;
-pub mod raw;
+pub mod raw_keys;
 #[cfg(feature = "kubernetes")]
 pub mod remote;
 pub mod result_line;
@@ -19,7 +19,7 @@ mod warning;
 
 pub use error::QueryError;
 pub use query::{
-    BEFORE_DELETION, ClusterHistory, DiffQuery, GetQuery, LineSink, LogQuery, ObjectSelector,
-    PointInTime,
+    BEFORE_DELETION, ClusterHistory, DiffQuery, GetQuery, LogQuery, ObjectSelector, PointInTime,
+    ResultLineSink,
 };
 pub use warning::{QueryWarning, WarningHandler};

@@ -1,8 +1,8 @@
 //! Defines the queries and the interface that answers them.
 
-use crate::result_line::{ResultLine, TopReport};
+use crate::result_line::{ResultLine, StorageUsageReport};
 use jiff::Timestamp;
-use kubernetes_objects::Selector;
+use kubernetes_objects::LabelSelector;
 use std::ops::ControlFlow;
 use upgrade_check::{KubernetesVersion, UpgradeReport};
 
@@ -10,23 +10,23 @@ use upgrade_check::{KubernetesVersion, UpgradeReport};
 pub const BEFORE_DELETION: &str = "before-deletion";
 
 /// Receives results one at a time. `Break` asks the query to stop.
-pub type LineSink<'s> = &'s mut dyn FnMut(ResultLine) -> ControlFlow<()>;
+pub type ResultLineSink<'s> = &'s mut dyn FnMut(ResultLine) -> ControlFlow<()>;
 
 /// A source of a cluster's history. All methods block.
 pub trait ClusterHistory {
     type Error: std::error::Error + Send + Sync + 'static;
 
     /// Sends a [`ResultLine::AsOf`], and then the objects at that point in time.
-    fn get(&self, query: &GetQuery, sink: LineSink<'_>) -> Result<(), Self::Error>;
+    fn get(&self, query: &GetQuery, sink: ResultLineSink<'_>) -> Result<(), Self::Error>;
 
     /// Sends changes and gaps, the newest first, and then a [`ResultLine::Reach`].
-    fn log(&self, query: &LogQuery, sink: LineSink<'_>) -> Result<(), Self::Error>;
+    fn log(&self, query: &LogQuery, sink: ResultLineSink<'_>) -> Result<(), Self::Error>;
 
     /// Sends gaps, the net change to each object in key order, and then a [`ResultLine::Reach`].
-    fn diff(&self, query: &DiffQuery, sink: LineSink<'_>) -> Result<(), Self::Error>;
+    fn diff(&self, query: &DiffQuery, sink: ResultLineSink<'_>) -> Result<(), Self::Error>;
 
     /// Returns the space usage and writes by resource and namespace, the largest first.
-    fn top(&self) -> Result<TopReport, Self::Error>;
+    fn top(&self) -> Result<StorageUsageReport, Self::Error>;
 
     /// Finds what would break an upgrade to `to`, or to the next minor release.
     fn upgrade_check(&self, to: Option<KubernetesVersion>) -> Result<UpgradeReport, Self::Error>;
@@ -36,10 +36,10 @@ pub trait ClusterHistory {
 #[derive(Debug, Clone)]
 pub struct ObjectSelector {
     /// Resource types and names, such as `configmap web`, `configmap/web` or `all`.
-    pub what: Vec<String>,
+    pub resources: Vec<String>,
     /// `None` selects all namespaces.
     pub namespace: Option<String>,
-    pub selector: Option<Selector>,
+    pub selector: Option<LabelSelector>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! of JSON.
 
 use jiff::Timestamp;
-use kubernetes_objects::stored::UnknownField;
+use kubernetes_objects::stored::UnknownProtobufField;
 use kubernetes_objects::{FieldChange, ObjectIdentity, kubectl_name};
 use policy::metadata::QuotaUsage;
 use serde::{Deserialize, Serialize};
@@ -22,8 +22,8 @@ pub enum ResultLine {
         revision: i64,
         at: Option<Timestamp>,
         /// The earlier incarnation that the state belongs to, if not the current one.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        life: Option<String>,
+        #[serde(rename = "life", default, skip_serializing_if = "Option::is_none")]
+        incarnation: Option<String>,
         /// The reason why the requested time is not covered, if an earlier state is returned.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         unrecorded: Option<String>,
@@ -35,7 +35,7 @@ pub enum ResultLine {
         revision: i64,
         object: Value,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        unknown: Vec<UnknownField>,
+        unknown: Vec<UnknownProtobufField>,
     },
     Unreadable {
         name: String,
@@ -60,7 +60,7 @@ pub enum ResultLine {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ended: Option<String>,
     },
-    Top(TopReport),
+    Top(StorageUsageReport),
     UpgradeCheck(Box<UpgradeReport>),
     /// The last line: the period that the change log covers.
     Reach {
@@ -78,9 +78,9 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// Formats the warning for a result that is older than the requested time.
-pub fn earlier_state_warning(why: &str) -> String {
-    let why = one_line(why);
-    format!("warning: {why}; showing the closest earlier state instead")
+pub fn earlier_state_warning(reason: &str) -> String {
+    let reason = one_line(reason);
+    format!("warning: {reason}; showing the closest earlier state instead")
 }
 
 pub(crate) fn wire_name(object: &ObjectIdentity) -> String {
@@ -174,7 +174,7 @@ impl ResultLine {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct ResourceUsage {
+pub struct ResourceStorageUsage {
     /// The API server's etcd prefix, if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_prefix: Option<String>,
@@ -183,7 +183,7 @@ pub struct ResourceUsage {
     pub namespace: Option<String>,
     pub objects: u64,
     pub bytes: u64,
-    /// The number of changes since [`TopReport::since`].
+    /// The number of changes since [`StorageUsageReport::since`].
     pub changes: u64,
     pub changed_bytes: u64,
     /// The client that made the most changes.
@@ -191,13 +191,13 @@ pub struct ResourceUsage {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct TopReport {
+pub struct StorageUsageReport {
     pub since: Timestamp,
     pub until: Timestamp,
     /// Older nodes omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<DatabaseUsage>,
-    pub all: Vec<ResourceUsage>,
+    pub all: Vec<ResourceStorageUsage>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use crate::error::NotConfirmed;
 use disk::progress::ProgressMonitor;
-use kubernetes_objects::{ReviewConcern, VolumeAttachment};
-use restore::options::ranking::RecoveryOption;
+use kubernetes_objects::{PostRestoreConcern, VolumeAttachment};
+use restore::recovery_options::ranking::RecoveryOption;
 
 #[derive(Debug, Clone, Copy)]
 pub enum ConsoleMessage<'s> {
@@ -18,18 +18,18 @@ pub enum ConsoleMessage<'s> {
     /// The node's recovery options.
     Options(&'s [RecoveryOption]),
     /// Objects to review before the controllers resume.
-    Concerns(&'s [ReviewConcern]),
+    Concerns(&'s [PostRestoreConcern]),
     /// Volumes that the cluster believes to be attached to lost nodes.
     Attachments(&'s [VolumeAttachment]),
 }
 
 /// The user interface of a recovery, implemented by the terminal and by tests.
 pub trait Console {
-    fn show(&self, what: ConsoleMessage<'_>);
+    fn show(&self, message: ConsoleMessage<'_>);
 
-    /// Asks the user to confirm `what` with the name of this node's member, which guards against
+    /// Asks the user to confirm `prompt` with the name of this node's member, which guards against
     /// acting on the wrong node. On error, the caller must not change anything.
-    fn confirm(&self, member: &str, what: &str) -> Result<(), NotConfirmed>;
+    fn confirm(&self, member: &str, prompt: &str) -> Result<(), NotConfirmed>;
 
     /// Asks the user to choose among `(name, description)` pairs, and returns the name.
     fn choose<'o>(

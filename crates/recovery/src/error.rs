@@ -1,6 +1,6 @@
 //! Defines the errors of restoring, fencing and rejoining a node.
 
-use crate::control_plane::NodeError;
+use crate::control_plane::ControlPlaneError;
 use disk::DiskHangError;
 use disk::regular_file::FileOpenError;
 use etcd_client::MemberError;
@@ -13,7 +13,7 @@ use std::io;
 
 /// Indicates that the platform has its own tools for restoring etcd.
 #[derive(Debug)]
-pub struct PlatformManagedRestore {
+pub struct PlatformRestoreAdvice {
     pub text: String,
     /// Whether this node's etcd has quorum, so that no action is needed.
     pub has_quorum: bool,
@@ -28,28 +28,28 @@ pub struct NotConfirmed(pub String);
 #[non_exhaustive]
 pub enum RecoveryError {
     #[error("{}", .0.text)]
-    HasOwnTools(PlatformManagedRestore),
+    PlatformManaged(PlatformRestoreAdvice),
     #[error("{0}")]
-    InTheWay(String),
-    #[error("{what}: {source}")]
+    Blocked(String),
+    #[error("{context}: {source}")]
     Failed {
-        what: String,
+        context: String,
         source: Box<RecoveryError>,
     },
     #[error(transparent)]
     NotConfirmed(#[from] NotConfirmed),
     #[error(transparent)]
-    Node(#[from] NodeError),
+    Node(#[from] ControlPlaneError),
     #[error(transparent)]
     Member(#[from] MemberError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]
-    Choice(#[from] SelectSnapshotError),
+    Select(#[from] SelectSnapshotError),
     #[error(transparent)]
     Platform(#[from] PlatformError),
     #[error(transparent)]
-    Changes(#[from] DiffWriteError),
+    Diff(#[from] DiffWriteError),
     #[error(transparent)]
     Cluster(#[from] InitialClusterError),
     #[error(transparent)]
@@ -68,7 +68,7 @@ pub(crate) type Result<T, E = RecoveryError> = std::result::Result<T, E>;
 
 macro_rules! problem {
     ($($text:tt)*) => {
-        $crate::error::RecoveryError::InTheWay(format!($($text)*))
+        $crate::error::RecoveryError::Blocked(format!($($text)*))
     };
 }
 
@@ -80,13 +80,13 @@ macro_rules! bail {
 
 pub(crate) use {bail, problem};
 
-/// Returns a `map_err` function that prefixes the error with `what`.
+/// Returns a `map_err` function that prefixes the error with `context`.
 pub fn error_context<E: Into<RecoveryError>>(
-    what: impl Into<String>,
+    context: impl Into<String>,
 ) -> impl FnOnce(E) -> RecoveryError {
-    let what = what.into();
+    let context = context.into();
     |error| RecoveryError::Failed {
-        what,
+        context,
         source: Box::new(error.into()),
     }
 }

@@ -8,38 +8,38 @@
 //! those tools are shown instead.
 //!
 //! - `inspect`, [`diagnosis`]: examine the node, its peers and its backups, and propose a command.
-//! - `preflight`, [`compatibility`]: check a restore before it changes anything.
+//! - `preflight`, [`backup_compatibility`]: check a restore before it changes anything.
 //! - `operations`, [`journal`]: start, resume and roll back journaled operations.
 //! - `control_plane`: stops and starts components, and moves manifests and member directories.
 //! - [`instructions`]: the recovery steps that are shown to the user.
 //! - `runbook`: those steps as a printable document.
 
-pub mod compatibility;
+pub mod backup_compatibility;
 mod console;
 mod control_plane;
-mod diagnose;
 pub mod diagnosis;
 mod error;
+mod gather_diagnosis_inputs;
 mod inspect;
 pub mod instructions;
 pub mod journal;
 mod local_backups;
-mod new_machine;
-mod node;
+mod local_node;
+mod new_machine_instructions;
 mod operations;
-mod peers;
-mod platform_tools;
+mod peer_probe;
+mod platform_restore_advice;
 mod preflight;
 #[cfg(feature = "kubernetes")]
 pub mod runbook;
 
 pub use console::{Console, ConsoleMessage};
-pub use control_plane::{JournalFile, NodeError};
-pub use diagnose::diagnose;
-pub use error::{NotConfirmed, PlatformManagedRestore, RecoveryError, error_context};
-pub use inspect::survey::peers_with_quorum;
-pub use node::LocalNode;
+pub use control_plane::{ControlPlaneError, JournalFile};
+pub use error::{NotConfirmed, PlatformRestoreAdvice, RecoveryError, error_context};
+pub use gather_diagnosis_inputs::diagnose;
+pub use inspect::node_and_peers::peers_with_quorum;
+pub use local_node::LocalNode;
 pub use operations::fence::fence_node;
+pub use operations::join_and_resume::{continue_operation, join, resume};
 pub use operations::restore::{ClusterRestoreOptions, RestoreFrom, restore};
-pub use operations::resume::{continue_operation, join, resume};
 pub use operations::rollback::{force_roll_back, roll_back};

@@ -1,19 +1,21 @@
 //! Renders a cluster's disaster recovery runbook as Markdown or as a self-contained HTML page.
 
 use crate::instructions::cluster_restore;
-use crate::instructions::scenarios::{FailureScenario, ScenarioNode, failure_scenarios};
+use crate::instructions::runbook_scenarios::{
+    RunbookScenario, RunbookScenarioNode, failure_scenarios,
+};
 use cluster_client::status::runbook::{RunbookInputs, RunbookNode};
 use jiff::Timestamp;
 use pulldown_cmark::{Event, Options, Parser, html::push_html};
 use std::net::IpAddr;
 use text::escape::one_line;
-use text::instruction::Instruction;
+use text::manual_steps::ManualStep;
 use text::shell::ShellCommand;
 
 /// A blank for the reader to fill in.
 const BLANK: &str = "………………………………………………";
 
-pub fn render_markdown(facts: &RunbookInputs, cluster: &str, now: Timestamp) -> String {
+pub fn render_markdown(inputs: &RunbookInputs, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
         "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
          Regenerate this runbook with `kubectl lifeboat runbook` whenever a control-plane node \
@@ -28,9 +30,9 @@ pub fn render_markdown(facts: &RunbookInputs, cluster: &str, now: Timestamp) -> 
         env!("CARGO_PKG_VERSION"),
         code_block(&[cluster_restore::COMMAND.into()], ""),
     );
-    let image = facts.image.as_deref().map(one_line);
+    let image = inputs.image.as_deref().map(one_line);
     let image = image.as_deref().unwrap_or("ETCD-LIFEBOAT-IMAGE");
-    match cluster_restore::install_binary_step(facts.platform, image) {
+    match cluster_restore::install_binary_step(inputs.platform, image) {
         Some(step) => text += &format!("{}\n\n{}\n", step.text, code_block(&step.commands, "")),
         None => {
             text += "If `etcd-lifeboat` is not installed on the node, copy the kubectl plugin \
@@ -39,35 +41,35 @@ pub fn render_markdown(facts: &RunbookInputs, cluster: &str, now: Timestamp) -> 
                 root@NODE:/usr/local/bin/etcd-lifeboat`\n\n"
         }
     }
-    text += &nodes(&facts.nodes);
-    text += &backups_section(facts);
+    text += &nodes(&inputs.nodes);
+    text += &backups_section(inputs);
     text += &format!(
         "## Access and contacts\n\n| | |\n|---|---|\n| Root SSH access to the nodes | \
          {BLANK} |\n| Console access, if SSH fails | {BLANK} |\n| Encryption key for \
          Secrets, if held in an external KMS | {BLANK} |\n| Who authorizes a restore | \
          {BLANK} |\n\n"
     );
-    for (number, case) in (1..).zip(recovery_scenarios(facts)) {
-        text += &format!("## {number}. {}\n\n", case.title);
-        for (number, step) in (1..).zip(&case.steps) {
+    for (number, scenario) in (1..).zip(recovery_scenarios(inputs)) {
+        text += &format!("## {number}. {}\n\n", scenario.title);
+        for (number, step) in (1..).zip(&scenario.steps) {
             text += &numbered_step(number, step);
         }
     }
     text
 }
 
-fn recovery_scenarios(facts: &RunbookInputs) -> Vec<FailureScenario> {
-    let nodes = facts.nodes.iter().map(|node| ScenarioNode {
+fn recovery_scenarios(inputs: &RunbookInputs) -> Vec<RunbookScenario> {
+    let nodes = inputs.nodes.iter().map(|node| RunbookScenarioNode {
         name: name(&node.name),
         address: node.address.parse().ok().map(|address| match address {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("[{address}]"),
         }),
     });
-    let version = facts.nodes.first().map(|node| node.version.as_str());
+    let version = inputs.nodes.first().map(|node| node.version.as_str());
     let minor = version.and_then(|version| version.split('.').nth(1)?.parse().ok());
     let nodes: Vec<_> = nodes.collect();
-    failure_scenarios(facts.platform, minor.unwrap_or_default(), &nodes)
+    failure_scenarios(inputs.platform, minor.unwrap_or_default(), &nodes)
 }
 
 /// Replaces an invalid node name with a placeholder, because a shell could misinterpret it.
@@ -99,19 +101,19 @@ fn nodes(nodes: &[RunbookNode]) -> String {
     text + "\n"
 }
 
-fn backups_section(facts: &RunbookInputs) -> String {
+fn backups_section(inputs: &RunbookInputs) -> String {
     let mut text = String::from(
         "## Backups\n\n- On each control-plane node, in `/var/lib/etcd-auto-backup`. Run \
          `etcd-lifeboat list` on the node to see them.\n",
     );
-    for volume in &facts.volumes {
+    for volume in &inputs.volumes {
         text += &format!(
             "- On volume {} (PVC {})\n",
-            escape_markdown(&volume.place),
+            escape_markdown(&volume.location),
             escape_markdown(&volume.claim)
         );
     }
-    if facts.copies.is_empty() {
+    if inputs.destinations.is_empty() {
         return text + &format!("- Off-site backups: {BLANK}\n\n");
     }
     text += &format!(
@@ -121,10 +123,10 @@ fn backups_section(facts: &RunbookInputs) -> String {
          and save the private key as `backup.key`. Then run the following command, with `--node` \
          set to the node's name:\n\n"
     );
-    let node = facts.nodes.first().map_or("NODE", |node| &node.name);
-    let commands = facts.copies.iter().map(|place| {
+    let node = inputs.nodes.first().map_or("NODE", |node| &node.name);
+    let commands = inputs.destinations.iter().map(|url| {
         ShellCommand::new("etcd-lifeboat offsite fetch")
-            .arg(place)
+            .arg(url)
             .literal("latest")
             .option("--node", node)
             .flag("--offsite-key backup.key --to /var/lib/etcd-auto-backup")
@@ -134,7 +136,7 @@ fn backups_section(facts: &RunbookInputs) -> String {
     text + &code_block(&commands, "") + "\n"
 }
 
-fn numbered_step(number: usize, step: &Instruction) -> String {
+fn numbered_step(number: usize, step: &ManualStep) -> String {
     let mut text = format!("{number}. {}\n", step.text);
     if !step.commands.is_empty() {
         text += &format!("\n{}", code_block(&step.commands, "   "));
@@ -205,7 +207,7 @@ mod tests {
             namespace: "etcd-lifeboat".into(),
             nodes: (1..=3).map(node).collect(),
             volumes: Vec::new(),
-            copies: vec!["s3://backups/etcd".into()],
+            destinations: vec!["s3://backups/etcd".into()],
             image: Some("registry.example/etcd-lifeboat:0.1.0".into()),
         }
     }

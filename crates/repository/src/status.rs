@@ -1,7 +1,9 @@
 //! Summarizes the backups in a directory, including those of additional etcd instances.
 
-use crate::directory::disk_use::DiskUsage;
-use crate::directory::{EntryKind, Provenance, Repository, RepositoryEntry, RepositoryError};
+use crate::directory::disk_usage::DiskUsage;
+use crate::directory::{
+    LocalOrImported, Repository, RepositoryEntry, RepositoryEntryKind, RepositoryError,
+};
 use jiff::Timestamp;
 use policy::metadata::{BackupMetadata, Level, QuotaUsage};
 use serde::Serialize;
@@ -10,7 +12,7 @@ use std::collections::BTreeSet;
 /// The contents of a backup directory.
 pub struct RepositoryStatus {
     /// The entries of each etcd instance, newest first.
-    pub entries: Vec<EntryStatus>,
+    pub entries: Vec<BackupListRow>,
     /// The disk space that the backups use together.
     pub used_bytes: u64,
 }
@@ -19,8 +21,8 @@ impl RepositoryStatus {
     pub fn read(repository: &Repository) -> Result<Self, RepositoryError> {
         let (mut entries, mut used_bytes) = read_entries(repository, None)?;
         for (etcd, repository) in repository.additional_etcds()? {
-            let (of_other, bytes) = read_entries(&repository, Some(&etcd))?;
-            entries.extend(of_other);
+            let (rows, bytes) = read_entries(&repository, Some(&etcd))?;
+            entries.extend(rows);
             used_bytes = used_bytes.saturating_add(bytes);
         }
         Ok(RepositoryStatus {
@@ -30,22 +32,22 @@ impl RepositoryStatus {
     }
 
     /// Returns the newest verified backup of each etcd instance, preferring local backups.
-    pub fn newest_verified(&self) -> Vec<&EntryStatus> {
-        let mut known = BTreeSet::new();
+    pub fn newest_verified(&self) -> Vec<&BackupListRow> {
+        let mut seen = BTreeSet::new();
         let mut verified: Vec<_> = self
             .entries
             .iter()
-            .filter(|line| line.verified.contains(&Level::Content))
+            .filter(|row| row.verified.contains(&Level::Content))
             .collect();
-        verified.sort_by_key(|line| line.provenance != Some(Provenance::Local));
-        verified.retain(|&line| known.insert(&line.etcd));
+        verified.sort_by_key(|row| row.provenance != Some(LocalOrImported::Local));
+        verified.retain(|&row| seen.insert(&row.etcd));
         verified
     }
 }
 
 /// A row in the output of `list`. Scripts depend on its JSON form.
 #[derive(Serialize)]
-pub struct EntryStatus {
+pub struct BackupListRow {
     pub name: String,
     /// The etcd instance, or `None` for the main one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,7 +56,7 @@ pub struct EntryStatus {
     pub kind: &'static str,
     /// Whether the backup was taken in this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub provenance: Option<Provenance>,
+    pub provenance: Option<LocalOrImported>,
     pub time: Option<Timestamp>,
     pub revision: Option<i64>,
     pub size_bytes: Option<u64>,
@@ -78,25 +80,29 @@ pub struct EntryStatus {
     pub what: &'static str,
 }
 
-impl EntryStatus {
-    fn new(entry: RepositoryEntry, etcd: Option<String>, disk_use: &DiskUsage) -> Self {
+impl BackupListRow {
+    fn new(entry: RepositoryEntry, etcd: Option<String>, usage: &DiskUsage) -> Self {
         let (kind, problem) = match &entry.kind {
-            EntryKind::Backup(backup) => ("backup", backup.record.problem().map(String::from)),
-            EntryKind::Unreadable(problem) => ("unreadable", Some(problem.clone())),
-            EntryKind::Foreign => ("foreign", None),
-            EntryKind::Partial => ("partial", None),
+            RepositoryEntryKind::Backup(backup) => {
+                ("backup", backup.record.problem().map(String::from))
+            }
+            RepositoryEntryKind::Unreadable(problem) => ("unreadable", Some(problem.clone())),
+            RepositoryEntryKind::Foreign => ("foreign", None),
+            RepositoryEntryKind::Partial => ("partial", None),
         };
         let what = match &entry.kind {
-            EntryKind::Backup(backup) if backup.record.damage.is_some() => {
+            RepositoryEntryKind::Backup(backup) if backup.record.damage.is_some() => {
                 "disk corruption detected in backup"
             }
-            EntryKind::Backup(backup) if backup.record.incomplete.is_some() => "incomplete backup",
-            EntryKind::Backup(_) => "cannot restore backup",
+            RepositoryEntryKind::Backup(backup) if backup.record.incomplete.is_some() => {
+                "incomplete backup"
+            }
+            RepositoryEntryKind::Backup(_) => "cannot restore backup",
             _ => "cannot read backup",
         };
         let record = entry.metadata();
-        let own_disk_bytes = disk_use.freed_by(&BTreeSet::from([entry.name.as_str()]));
-        EntryStatus {
+        let own_disk_bytes = usage.freed_by(&BTreeSet::from([entry.name.as_str()]));
+        BackupListRow {
             own_disk_bytes: (kind != "foreign").then_some(own_disk_bytes),
             name: entry.name.clone(),
             etcd,
@@ -104,7 +110,7 @@ impl EntryStatus {
             provenance: entry.provenance,
             held: entry.held,
             problem,
-            not_restorable: record.is_some_and(|one| one.not_restorable.is_some()),
+            not_restorable: record.is_some_and(|record| record.not_restorable.is_some()),
             what,
             origin: record.map(|record| record.origin.clone()),
             time: record.map(|record| record.started_at),
@@ -123,17 +129,17 @@ impl EntryStatus {
 fn read_entries(
     repository: &Repository,
     etcd: Option<&str>,
-) -> Result<(Vec<EntryStatus>, u64), RepositoryError> {
+) -> Result<(Vec<BackupListRow>, u64), RepositoryError> {
     let entries = repository.entries()?;
     let ours: Vec<_> = entries
         .iter()
-        .filter(|entry| !matches!(entry.kind, EntryKind::Foreign))
+        .filter(|entry| !matches!(entry.kind, RepositoryEntryKind::Foreign))
         .cloned()
         .collect();
-    let disk_use = DiskUsage::measure(repository, &ours, &|| ());
-    let used_bytes = disk_use.used_bytes();
+    let usage = DiskUsage::measure(repository, &ours, &|| ());
+    let used_bytes = usage.used_bytes();
     let listed = entries
         .into_iter()
-        .map(|entry| EntryStatus::new(entry, etcd.map(String::from), &disk_use));
+        .map(|entry| BackupListRow::new(entry, etcd.map(String::from), &usage));
     Ok((listed.collect(), used_bytes))
 }

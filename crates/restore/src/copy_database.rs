@@ -31,7 +31,7 @@ pub enum CopyMethod {
 
 pub(super) struct DatabaseCopy {
     pub(super) file: File,
-    pub(super) placing: CopyMethod,
+    pub(super) method: CopyMethod,
     /// The byte ranges that were not copied because they contain only free pages.
     unused: Vec<Range<u64>>,
 }
@@ -68,8 +68,8 @@ impl ReadAt for DatabaseCopyReader<'_> {
                 None => (&self.file, u64::MAX),
             };
             let len = (end - offset).min(buf.len() as u64);
-            let (piece, rest) = buf.split_at_mut(len as usize);
-            file.read_exact_at(piece, offset)?;
+            let (chunk, rest) = buf.split_at_mut(len as usize);
+            file.read_exact_at(chunk, offset)?;
             buf = rest;
             offset += len;
         }
@@ -92,7 +92,7 @@ pub(super) fn clone_or_copy(
     if durable_file::try_reflink(&file, &source.file).map_err(RestoreError::io("clone to", path))? {
         return Ok(DatabaseCopy {
             file,
-            placing: CopyMethod::Clone,
+            method: CopyMethod::Clone,
             unused: Vec::new(),
         });
     }
@@ -100,7 +100,7 @@ pub(super) fn clone_or_copy(
     copy(source, &file, &unused, path, monitor)?;
     Ok(DatabaseCopy {
         file,
-        placing: CopyMethod::Copy,
+        method: CopyMethod::Copy,
         unused,
     })
 }
@@ -109,10 +109,10 @@ pub(super) fn clone_or_copy(
 /// verification to report the corruption.
 fn find_unused_ranges(source: &RestoreSource) -> Vec<Range<u64>> {
     let data = source.data();
-    let found = BoltFile::open(&data)
+    let ranges = BoltFile::open(&data)
         .ok()
         .map(|bolt| unused_blocks(&bolt, block_hashes::BLOCK_BYTES as u64));
-    found.and_then(Result::ok).unwrap_or_default()
+    ranges.and_then(Result::ok).unwrap_or_default()
 }
 
 /// Copies everything except holes and `unused` ranges, syncing after each chunk.
@@ -128,24 +128,24 @@ fn copy(
     let total_bytes = source.file.size_bytes();
     monitor.step("copy", total_bytes);
     durable_file::set_len(file, total_bytes).map_err(failed())?;
-    let mut at = 0;
-    while at < total_bytes {
-        let next = unused.partition_point(|unused| unused.end <= at);
+    let mut offset = 0;
+    while offset < total_bytes {
+        let next = unused.partition_point(|unused| unused.end <= offset);
         let unused = unused.get(next);
-        if let Some(unused) = unused.filter(|unused| unused.start <= at) {
-            if monitor.advance(unused.end - at).is_break() {
-                return Err(RestoreError::Stopped);
+        if let Some(unused) = unused.filter(|unused| unused.start <= offset) {
+            if monitor.advance(unused.end - offset).is_break() {
+                return Err(RestoreError::Interrupted);
             }
-            at = unused.end;
+            offset = unused.end;
             continue;
         }
         let used_end = unused.map_or(total_bytes, |unused| unused.start);
-        let start = match rustix::fs::seek(&source.file, SeekFrom::Data(at)) {
+        let start = match rustix::fs::seek(&source.file, SeekFrom::Data(offset)) {
             Ok(start) => start,
             // The rest of the file is a hole.
             Err(Errno::NXIO) => total_bytes,
             // The filesystem does not report holes.
-            Err(_) => at,
+            Err(_) => offset,
         };
         let start = start.min(used_end);
         let hole = rustix::fs::seek(&source.file, SeekFrom::Hole(start)).unwrap_or(total_bytes);
@@ -157,11 +157,11 @@ fn copy(
             durable_file::copy_range(file, &source.file, start, end).map_err(failed())?;
             durable_file::sync_data(file).map_err(failed())?;
         }
-        if monitor.advance(end - at).is_break() {
-            return Err(RestoreError::Stopped);
+        if monitor.advance(end - offset).is_break() {
+            return Err(RestoreError::Interrupted);
         }
         // Always advance, in case the file shrinks during the copy.
-        at = end.max(at + 1);
+        offset = end.max(offset + 1);
     }
     Ok(())
 }

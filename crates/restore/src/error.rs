@@ -3,10 +3,10 @@
 use crate::new_cluster::initial_cluster::InitialClusterError;
 use crate::new_cluster::revision_bump::RevisionBumpError;
 use crate::refusal::RestoreRefusal;
-use change_log::IndexedSegmentError;
+use change_log::MultiSegmentError;
 use disk::regular_file::FileOpenError;
 use etcd_file::FileAccessError;
-use platform::etcd_version::EtcdVersionError;
+use platform::etcd_version::UnsupportedEtcdVersion;
 use repository::change_log::ChangeLogError;
 use repository::directory::RepositoryError;
 use repository::timeline::TimelineError;
@@ -21,13 +21,13 @@ pub enum RestoreError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
-    Find(#[from] VerifyError),
+    Verify(#[from] VerifyError),
     #[error(transparent)]
     Open(#[from] FileOpenError),
     #[error(transparent)]
     Cluster(#[from] InitialClusterError),
     #[error(transparent)]
-    Version(#[from] EtcdVersionError),
+    Version(#[from] UnsupportedEtcdVersion),
     #[error(transparent)]
     Revision(#[from] RevisionBumpError),
     #[error(
@@ -36,19 +36,19 @@ pub enum RestoreError {
     )]
     NoTrailer { path: PathBuf },
     #[error("{path} is corrupt: {problem}; use another backup")]
-    Damaged { path: PathBuf, problem: String },
+    Corrupt { path: PathBuf, problem: String },
     #[error(
         "no WAL files (*.wal) found in {path}. If the WAL is in another directory, specify \
          it with --wal-dir (or with --replaced-wal-dir when using --replaces)"
     )]
-    NoLog { path: PathBuf },
+    NoWal { path: PathBuf },
     #[error("cannot compare the keys in {path}: {problem}")]
     Unreadable { path: PathBuf, problem: String },
     #[error(
         "backup {path} is corrupt: {problem}. Use another backup, or restore directly from \
          this backup's snapshot file, which has its own checksum"
     )]
-    DamagedBackup { path: PathBuf, problem: String },
+    CorruptBackup { path: PathBuf, problem: String },
     #[error("{path} is not restorable: {refusal}. {}", .refusal.advice())]
     Refused {
         path: PathBuf,
@@ -58,11 +58,14 @@ pub enum RestoreError {
         "{path} contains stale data from a member that was removed from the cluster. Restore \
          from a backup or from another member's disk"
     )]
-    Removed { path: PathBuf },
-    #[error("{path} {what}; specify a new or empty directory")]
-    NotEmpty { path: PathBuf, what: &'static str },
+    RemovedMember { path: PathBuf },
+    #[error("{path} {problem}; specify a new or empty directory")]
+    NotEmpty {
+        path: PathBuf,
+        problem: &'static str,
+    },
     #[error("etcd is still using data directory {path}; stop etcd first")]
-    EtcdRuns { path: PathBuf },
+    EtcdRunning { path: PathBuf },
     #[error("another restore is in progress in {path}; wait for it to finish")]
     Busy { path: PathBuf },
     #[error("{path} already exists; specify a different file name")]
@@ -109,7 +112,7 @@ pub enum RestoreError {
          and a local backup on another. If you use --at-revision, create one snapshot with \
          `restore --to-snapshot` and restore that file on every node"
     )]
-    NotAsOnFirstNode { path: PathBuf },
+    IdMismatch { path: PathBuf },
     #[error(
         "{path} changed while it was being read and may be in use by a running member. Restore \
          from a snapshot or a copy-on-write clone of the file instead"
@@ -117,10 +120,10 @@ pub enum RestoreError {
     Changed { path: PathBuf },
     #[error(transparent)]
     Timeline(#[from] TimelineError),
-    #[error("cannot restore {wanted}: {why}; {nearest}")]
-    NoSuchMoment {
+    #[error("cannot restore {requested}: {why}; {nearest}")]
+    Unrecoverable {
         /// `revision 5`, or `the state at …`.
-        wanted: String,
+        requested: String,
         why: String,
         /// The nearest restorable points in time.
         nearest: String,
@@ -140,11 +143,11 @@ pub enum RestoreError {
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
     #[error("cannot use the change log: {0}")]
-    Segment(#[from] IndexedSegmentError),
+    Segment(#[from] MultiSegmentError),
     #[error("cannot replay the WAL: {problem}")]
     NotReplayed { problem: String },
     #[error("interrupted; nothing was restored")]
-    Stopped,
+    Interrupted,
     #[error("cannot {action} {path}: {source}")]
     Io {
         action: &'static str,
@@ -158,7 +161,7 @@ impl RestoreError {
     #[must_use]
     pub fn cause(&self) -> String {
         match self {
-            RestoreError::Damaged { path, problem } => {
+            RestoreError::Corrupt { path, problem } => {
                 format!("{} is corrupt: {problem}", path.display())
             }
             other => other.reason(),
@@ -169,13 +172,13 @@ impl RestoreError {
     #[must_use]
     pub fn reason(&self) -> String {
         match self {
-            RestoreError::Damaged { problem, .. } | RestoreError::DamagedBackup { problem, .. } => {
+            RestoreError::Corrupt { problem, .. } | RestoreError::CorruptBackup { problem, .. } => {
                 format!("the data is corrupt: {problem}")
             }
             RestoreError::NoTrailer { .. } => "the snapshot is truncated".into(),
-            RestoreError::NoLog { path } => format!("{} has no WAL files", path.display()),
+            RestoreError::NoWal { path } => format!("{} has no WAL files", path.display()),
             RestoreError::Refused { refusal, .. } => refusal.to_string(),
-            RestoreError::Removed { .. } => "the member was removed from its cluster".into(),
+            RestoreError::RemovedMember { .. } => "the member was removed from its cluster".into(),
             RestoreError::NotReached { problem, .. } => problem.clone(),
             other => other.to_string(),
         }
@@ -196,7 +199,7 @@ impl RestoreError {
     }
 
     pub(super) fn corrupt(path: &Path, problem: impl ToString) -> RestoreError {
-        RestoreError::Damaged {
+        RestoreError::Corrupt {
             path: path.into(),
             problem: problem.to_string(),
         }
@@ -205,7 +208,7 @@ impl RestoreError {
     /// Converts a failure to read a file to its end.
     pub(super) fn from_failure(path: &Path, failure: FileAccessError) -> RestoreError {
         match failure {
-            FileAccessError::Cancelled => RestoreError::Stopped,
+            FileAccessError::Cancelled => RestoreError::Interrupted,
             problem => RestoreError::NotChecked {
                 path: path.into(),
                 problem,

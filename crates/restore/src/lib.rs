@@ -7,35 +7,35 @@
 //! A restored cluster is isolated from the old one: its token is derived from the restored data,
 //! and its revision is bumped past any that clients may have seen.
 //!
-//! - `select_snapshot`, `source`, [`options`]: choose and open what to restore.
+//! - `select_snapshot`, `source`, [`recovery_options`]: choose and open what to restore.
 //! - `plan`, [`new_cluster`]: decide the members, token and revision without changing anything.
-//! - `data_dir`, `leftovers`: build the directory and clean up after interruptions.
+//! - `build_data_dir`, `metadata_and_cleanup`: build the directory and clean up after interruptions.
 //! - `point_in_time`, `wal_replay`: apply the change log or a WAL.
 //! - `write_snapshot`: writes a snapshot for other tools to restore.
 //! - `diff`: shows what a restore would change.
 
+mod build_data_dir;
 mod copy_database;
-mod data_dir;
 pub mod data_dir_lock;
-pub mod database;
 mod diff;
 mod error;
-pub mod etcd_log;
-mod leftovers;
+pub mod etcd_fatal_log;
+mod highest_seen_revision;
+mod metadata_and_cleanup;
 pub mod new_cluster;
 pub mod newest_source;
-mod objects;
-mod old_data_dir;
-pub mod options;
 mod plan;
 mod point_in_time;
-mod random;
+mod random_id;
+mod read_objects;
+pub mod recovery_options;
+mod recovery_target;
 mod refusal;
-mod restore_point;
-mod revision_floor;
+pub mod rewrite_database;
 mod select_snapshot;
 mod settings;
 mod source;
+mod stopped_member_state;
 mod surviving_member;
 mod verify;
 mod wal_files;
@@ -45,33 +45,37 @@ mod write_snapshot;
 pub use etcd_file::keyspace::KeyDifferenceKind;
 pub use etcd_file::membership::StoredMember;
 
-pub use data_dir::{RestoreOutcome, restore};
+pub use build_data_dir::{RestoreOutcome, restore};
 
 pub use data_dir_lock::is_locked;
 
 pub use copy_database::CopyMethod;
-pub use diff::compare::{ChangedKey, DiffSide, KeyRecord, KeyspaceDiff, WalReplaySummary};
+pub use diff::compare::{ChangedKey, DiffKeyState, DiffSide, KeyspaceDiff, WalReplaySummary};
 pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, write_diff_json};
 pub use error::RestoreError;
-pub use leftovers::{RESTORE_METADATA_FILE, restored_cluster_id};
-pub use objects::{cluster_uid, read_stored_value, read_stored_values, read_volume_attachments};
-pub use old_data_dir::StoppedMember;
-pub use options::{BackupSelection, MemberFiles, RecoveryOptions};
+pub use metadata_and_cleanup::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use plan::{RestorePlan, SourceCheckOptions, plan_restore};
 pub use point_in_time::describe::format_utc_and_local;
-pub use point_in_time::find::{resolve_recovery_point, restorable_ranges};
 pub use point_in_time::recovery_window::RestorableRange;
+pub use point_in_time::resolve_target::{resolve_recovery_point, restorable_ranges};
 pub use point_in_time::roll_forward::point_in_time_caveats;
-pub use random::random_restore_id;
+pub use random_id::random_restore_id;
+pub use read_objects::{
+    cluster_uid, read_stored_value, read_stored_values, read_volume_attachments,
+};
+pub use recovery_options::{CandidateBackupFilter, MemberRecoveryFiles, RecoveryOptions};
+pub use recovery_target::{
+    LostChanges, PointInTimeRevision, RecoveryTarget, ResolvedRecoveryPoint,
+};
 pub use refusal::RestoreRefusal;
-pub use restore_point::{LostChanges, RecoveryTarget, ResolvedRecoveryPoint, RestorePoint};
 pub use select_snapshot::{
     INCARNATION_PROMPT, LATEST, LatestBackup, SelectSnapshotError, SelectedSnapshot,
     describe_backup, find_latest_backup, previous_verified_backup, resolve_snapshot,
 };
-pub use settings::{ClusterIdSeed, RestoreSettings, RevisionSources};
+pub use settings::{ClusterIdSeed, ObservedRevisionSources, RestoreSettings};
 pub use source::RestoreSource;
-pub use surviving_member::{EtcdBinaryProvider, ReplayedDatabase, SurvivingMember};
+pub use stopped_member_state::StoppedMemberState;
+pub use surviving_member::{EtcdBinaryProvider, SurvivingMemberData, WalReplayedDatabase};
 pub use verify::VerificationMethod;
 pub use write_snapshot::{
     StandaloneSnapshot, TemporarySnapshot, temporary_snapshot, write_standalone_snapshot,

@@ -1,11 +1,11 @@
 //! Finds the most recent state that `restore --newest` can recover without starting etcd.
 
 use crate::error::RestoreError;
-use crate::old_data_dir::StoppedMember;
-use crate::options::ranking::{RecoverySource, best_recovery_option};
-use crate::options::{BackupSelection, MemberFiles, RecoveryOptions};
 use crate::plan::SourceCheckOptions;
-use crate::restore_point::RestorePoint;
+use crate::recovery_options::ranking::{RecoveryOptionSource, best_recovery_option};
+use crate::recovery_options::{CandidateBackupFilter, MemberRecoveryFiles, RecoveryOptions};
+use crate::recovery_target::PointInTimeRevision;
+use crate::stopped_member_state::StoppedMemberState;
 use disk::progress::ProgressMonitor;
 use std::path::{Path, PathBuf};
 
@@ -14,10 +14,10 @@ const NO_REPLAY: &str = "this requires starting etcd, which `restore` does not d
     `etcd-lifeboat cluster-restore --newest` instead";
 
 /// The source of the best recovery option.
-pub struct NewestSource {
+pub struct NewestRestoreSource {
     /// A backup directory, or the database of the replaced member.
     pub path: PathBuf,
-    pub point: Option<RestorePoint>,
+    pub point: Option<PointInTimeRevision>,
     pub is_database: bool,
 }
 
@@ -27,21 +27,21 @@ pub fn find_options(
     root: &Path,
     latest: Option<&Path>,
     replaced: Option<(&Path, Option<&Path>)>,
-    accepted: SourceCheckOptions,
+    checks: SourceCheckOptions,
     monitor: &dyn ProgressMonitor,
 ) -> RecoveryOptions {
-    let backups = BackupSelection {
+    let backups = CandidateBackupFilter {
         root,
         latest: latest.and_then(|path| path.file_name()?.to_str()),
-        is_of_cluster: &|_| true,
+        is_same_cluster: &|_| true,
     };
     let etcd = |_: &Path| Err(crate::RestoreError::not_replayed(NO_REPLAY));
-    let member = replaced.map(|(data_dir, wal_dir)| MemberFiles {
+    let member = replaced.map(|(data_dir, wal_dir)| MemberRecoveryFiles {
         data_dir,
         wal_dir,
         etcd: &etcd,
     });
-    RecoveryOptions::find(&backups, member.as_ref(), accepted, monitor)
+    RecoveryOptions::find(&backups, member.as_ref(), checks, monitor)
 }
 
 /// Resolves the best of the `options` to its source. Returns `None` if none is usable.
@@ -49,25 +49,27 @@ pub fn select_source(
     options: &RecoveryOptions,
     root: &Path,
     replaced: Option<(&Path, Option<&Path>)>,
-) -> Result<Option<NewestSource>, RestoreError> {
+) -> Result<Option<NewestRestoreSource>, RestoreError> {
     let Some(chosen) = best_recovery_option(&options.all) else {
         return Ok(None);
     };
     let path = match (chosen.source.backup(), replaced) {
-        (None, Some((data_dir, wal_dir))) => StoppedMember::salvage(data_dir, wal_dir)?.0.database,
+        (None, Some((data_dir, wal_dir))) => {
+            StoppedMemberState::salvage(data_dir, wal_dir)?.0.database
+        }
         (backup, _) => root.join(backup.unwrap_or_default()),
     };
     let point = match (&chosen.source, chosen.revision) {
-        (RecoverySource::BackupAndChangeLog { history, .. }, Some(revision)) => {
-            Some(RestorePoint {
+        (RecoveryOptionSource::BackupAndChangeLog { history, .. }, Some(revision)) => {
+            Some(PointInTimeRevision {
                 repository: root.into(),
-                life: *history,
+                incarnation: *history,
                 revision,
             })
         }
         _ => None,
     };
-    Ok(Some(NewestSource {
+    Ok(Some(NewestRestoreSource {
         path,
         point,
         is_database: chosen.source.backup().is_none(),

@@ -4,18 +4,18 @@ use super::error::RestoreError;
 use super::refusal::RestoreRefusal;
 use super::settings::{ClusterIdSeed, RestoreSettings};
 use super::source::RestoreSource;
-use crate::database::read_database_info;
-use crate::leftovers;
-use crate::new_cluster::revision_bump::{BumpTarget, RevisionBump};
+use crate::highest_seen_revision::choose_bump_target;
+use crate::metadata_and_cleanup;
+use crate::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
 use crate::new_cluster::token::RestoreId;
-use crate::point_in_time::member_agreement::digest_of_changes;
-use crate::revision_floor::choose_bump_target;
+use crate::point_in_time::changes_digest::digest_of_changes;
+use crate::rewrite_database::read_database_info;
 use crate::verify::{VerificationMethod, verify_against_source};
 use disk::progress::ProgressMonitor;
 use disk::scratch_file;
 use etcd_file::membership::{MemberIdentity, cluster_id};
 use etcd_file::new_cluster::DatabaseInfo;
-use etcd_file::snapshot_file::sha256;
+use etcd_file::snapshot_trailer::sha256;
 use jiff::Timestamp;
 use platform::etcd_version::EtcdVersion;
 use repository::directory::FilesystemSpace;
@@ -42,7 +42,7 @@ pub struct RestorePlan {
     /// The ID to pass when restoring the other members. `None` if a token was given.
     pub restore_id: Option<RestoreId>,
     /// The bumped revision, or `None` without a revision bump.
-    pub target: Option<BumpTarget>,
+    pub target: Option<BumpedRevision>,
     /// The etcd version that the data directory is built for.
     pub etcd_version: EtcdVersion,
     /// An upper bound on the size of the data directory.
@@ -75,15 +75,15 @@ impl SourceCheckOptions {
         if source.trailer.is_none() && !self.skip_hash_check {
             return Err(RestoreError::NoTrailer { path });
         }
-        let facts = source.facts()?;
+        let info = source.facts()?;
         let data_version = EtcdVersion::minimum_for_data(
-            facts.storage_version.as_deref(),
-            facts.cluster_version.as_deref(),
+            info.storage_version.as_deref(),
+            info.cluster_version.as_deref(),
         )?;
         let etcd_version = data_version.resolve_target(self.etcd_version)?;
-        match RestoreRefusal::corrupt_alarm(&facts).filter(|_| !self.allow_corrupt_alarm) {
+        match RestoreRefusal::corrupt_alarm(&info).filter(|_| !self.allow_corrupt_alarm) {
             Some(refusal) => Err(RestoreError::Refused { path, refusal }),
-            None => Ok((facts, etcd_version)),
+            None => Ok((info, etcd_version)),
         }
     }
 
@@ -94,11 +94,11 @@ impl SourceCheckOptions {
         monitor: &dyn ProgressMonitor,
     ) -> Result<DatabaseInfo, RestoreError> {
         self.verify_integrity(source, monitor)?;
-        let (facts, _) = self.check(source)?;
+        let (info, _) = self.check(source)?;
         let path = source.path.clone();
-        match RestoreRefusal::downgrade(&facts) {
+        match RestoreRefusal::downgrade(&info) {
             Some(refusal) => Err(RestoreError::Refused { path, refusal }),
-            None => Ok(facts),
+            None => Ok(info),
         }
     }
 
@@ -161,9 +161,9 @@ pub fn plan_restore(
     }
     let mut source = RestoreSource::open(&settings.source)?;
     source.point.clone_from(&settings.point);
-    leftovers::check_empty(&settings.data_dir, settings.wal_dir.as_deref())?;
-    let (facts, etcd_version) = SourceCheckOptions::from_settings(&settings).check(&source)?;
-    let mut target = choose_bump_target(settings.bump, &facts, &settings.witnesses, now)?;
+    metadata_and_cleanup::check_empty(&settings.data_dir, settings.wal_dir.as_deref())?;
+    let (info, etcd_version) = SourceCheckOptions::from_settings(&settings).check(&source)?;
+    let mut target = choose_bump_target(settings.bump, &info, &settings.revision_sources, now)?;
     // A user-supplied token does not cover the revision, so members with different revisions could
     // form a cluster.
     if let (ClusterIdSeed::Token(_), RevisionBump::Auto, Some(target)) =
@@ -186,15 +186,15 @@ pub fn plan_restore(
         .map(|(name, urls)| MemberIdentity::new(name, urls.clone(), &token))
         .collect();
     members.sort_by_key(|member| member.id);
-    let own = members.iter().find(|member| member.name == settings.name);
+    let local = members.iter().find(|member| member.name == settings.name);
     let needed_bytes = source.data_bytes.saturating_add(OVERHEAD_BYTES);
     let free_bytes = ensure_space(&settings.data_dir, needed_bytes)?;
     Ok(RestorePlan {
-        member_id: own.map_or(0, |own| own.id),
+        member_id: local.map_or(0, |local| local.id),
         cluster_id: cluster_id(&members),
         members,
         source,
-        facts,
+        facts: info,
         token,
         restore_id,
         target,
@@ -225,9 +225,9 @@ fn derive_token(
     // Members with different recovery points or change logs must not form a cluster.
     let changes = match &source.point {
         Some(point) if settings.cluster.members().len() > 1 => {
-            let facts = read_database_info(&source.data(), &source.path)?;
-            let is_later = point.revision > facts.current_revision;
-            let digest = is_later.then(|| digest_of_changes(point, facts.current_revision));
+            let info = read_database_info(&source.data(), &source.path)?;
+            let is_later = point.revision > info.current_revision;
+            let digest = is_later.then(|| digest_of_changes(point, info.current_revision));
             digest.transpose()?
         }
         _ => None,
@@ -235,7 +235,7 @@ fn derive_token(
     let data = source.identity_at(&sha256, changes);
     if is_given && id.conflicts_with(&data, revision) {
         let path = source.path.clone();
-        return Err(RestoreError::NotAsOnFirstNode { path });
+        return Err(RestoreError::IdMismatch { path });
     }
     let id = if is_given {
         id.clone()
@@ -271,18 +271,18 @@ pub(super) fn free_bytes(dir: &Path) -> Result<u64, RestoreError> {
 }
 
 /// Returns whether two URL lists resolve to the same addresses, as etcd compares them.
-fn same_addresses(one: &[String], other: &[String]) -> bool {
+fn same_addresses(left: &[String], right: &[String]) -> bool {
     let resolved = |urls: &[String]| {
-        let mut all = Vec::new();
+        let mut endpoints = Vec::new();
         for url in urls {
             let (scheme, rest) = url.split_once("://")?;
             let mut addresses: Vec<_> = rest.to_socket_addrs().ok()?.collect();
             addresses.sort();
-            all.push((scheme.to_string(), addresses.first().copied()?));
+            endpoints.push((scheme.to_string(), addresses.first().copied()?));
         }
-        all.sort();
-        Some(all)
+        endpoints.sort();
+        Some(endpoints)
     };
-    let both = resolved(one).zip(resolved(other));
-    both.is_some_and(|(one, other)| one == other)
+    let both = resolved(left).zip(resolved(right));
+    both.is_some_and(|(left, right)| left == right)
 }

@@ -19,18 +19,18 @@ pub enum RestoreRefusal {
 
 impl RestoreRefusal {
     #[must_use]
-    pub fn from_facts(facts: &DatabaseInfo) -> Option<Self> {
-        Self::corrupt_alarm(facts).or_else(|| Self::downgrade(facts))
+    pub fn from_facts(info: &DatabaseInfo) -> Option<Self> {
+        Self::corrupt_alarm(info).or_else(|| Self::downgrade(info))
     }
 
-    pub(super) fn corrupt_alarm(facts: &DatabaseInfo) -> Option<Self> {
-        let members: Vec<_> = facts.corrupt.iter().map(|id| format!("{id:x}")).collect();
+    pub(super) fn corrupt_alarm(info: &DatabaseInfo) -> Option<Self> {
+        let members: Vec<_> = info.corrupt.iter().map(|id| format!("{id:x}")).collect();
         (!members.is_empty()).then_some(RestoreRefusal::CorruptAlarm(members))
     }
 
     #[must_use]
-    pub fn downgrade(facts: &DatabaseInfo) -> Option<Self> {
-        facts.downgrade.clone().map(RestoreRefusal::Downgrade)
+    pub fn downgrade(info: &DatabaseInfo) -> Option<Self> {
+        info.downgrade.clone().map(RestoreRefusal::Downgrade)
     }
 
     pub(super) fn advice(&self) -> &'static str {

@@ -1,11 +1,11 @@
 //! Resolves `latest`, a backup name or a path to a snapshot.
 
-use super::objects::cluster_uid;
+use super::read_objects::cluster_uid;
 use policy::metadata::BackupMetadata;
 use policy::retention::rules::BackupCandidate;
-use policy::selection;
-use policy::selection::explain_selection;
-use repository::directory::{EntryKind, Repository, RepositoryEntry, RepositoryError};
+use policy::select_latest;
+use policy::select_latest::explain_selection;
+use repository::directory::{Repository, RepositoryEntry, RepositoryEntryKind, RepositoryError};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -52,7 +52,10 @@ pub const INCARNATION_PROMPT: &str = "etcd was reset or restored between these b
 /// Describes a backup so that the user can tell it from those of other incarnations.
 #[must_use]
 pub fn describe_backup(record: &BackupMetadata) -> String {
-    let cluster = record.cluster.as_ref().and_then(|one| one.created_at);
+    let cluster = record
+        .cluster
+        .as_ref()
+        .and_then(|cluster_info| cluster_info.created_at);
     let cluster = cluster.map(|at| format!("cluster created {}, ", at.strftime("%-d %B %Y")));
     format!(
         "{}{}, revision {}, backed up {}",
@@ -76,46 +79,49 @@ pub enum SelectSnapshotError {
 }
 
 /// Resolves `latest` in the repository `root`. Both callbacks take a backup directory:
-/// `is_of_cluster` tells whether it may belong to this cluster, and `cluster_uid` reads the cluster
+/// `is_same_cluster` tells whether it may belong to this cluster, and `cluster_uid` reads the cluster
 /// UID from its data.
 pub fn find_latest_backup(
     root: &Path,
-    is_of_cluster: impl Fn(&Path) -> bool,
+    is_same_cluster: impl Fn(&Path) -> bool,
     cluster_uid: impl Fn(&Path) -> Option<String>,
 ) -> Result<Option<LatestBackup>, RepositoryError> {
     let repository = Repository::open(root)?;
     let entries = repository.entries()?;
     let all = repository.candidates(&entries, &|| ());
     let mut candidates = all.clone();
-    let mut most: Option<BackupCandidate> = None;
+    let mut largest: Option<BackupCandidate> = None;
     loop {
         // Older metadata lacks the cluster UID.
-        let uid = |one: &BackupCandidate| {
-            let recorded = one.cluster_uid.clone();
-            recorded.or_else(|| cluster_uid(&root.join(&one.name)))
+        let uid = |backup: &BackupCandidate| {
+            let recorded = backup.cluster_uid.clone();
+            recorded.or_else(|| cluster_uid(&root.join(&backup.name)))
         };
-        let Some(selection::LatestSelection { best, others }) =
-            selection::select_latest(&candidates, uid)
+        let Some(select_latest::LatestBackupChoice { best, others }) =
+            select_latest::select_latest(&candidates, uid)
         else {
             return Ok(None);
         };
         let named = |name: &str| entries.iter().find(|entry| entry.name == name).cloned();
         let others = others.into_iter().map(|other| other.name.as_str());
-        let others = others.filter(|name| is_of_cluster(&root.join(name)));
-        if is_of_cluster(&root.join(&best.name)) {
+        let others = others.filter(|name| is_same_cluster(&root.join(name)));
+        if is_same_cluster(&root.join(&best.name)) {
             return Ok(named(&best.name).map(|entry| LatestBackup {
                 entry,
                 reason: explain_selection(best, &all)
-                    + &foreign_backup_note(most.as_ref(), best)
+                    + &foreign_backup_note(largest.as_ref(), best)
                     + &unreadable_backup_note(&entries, best),
                 others: others.filter_map(named).collect(),
             }));
         }
         let foreign = best.name.clone();
-        if most.as_ref().is_none_or(|most| most.keys < best.keys) {
-            most = Some(best.clone());
+        if largest
+            .as_ref()
+            .is_none_or(|largest| largest.keys < best.keys)
+        {
+            largest = Some(best.clone());
         }
-        candidates.retain(|one| one.name != foreign);
+        candidates.retain(|backup| backup.name != foreign);
     }
 }
 
@@ -138,7 +144,7 @@ fn foreign_backup_note(foreign: Option<&BackupCandidate>, best: &BackupCandidate
 fn unreadable_backup_note(entries: &[RepositoryEntry], best: &BackupCandidate) -> String {
     let unreadable = entries
         .iter()
-        .filter(|entry| matches!(entry.kind, EntryKind::Unreadable(_)));
+        .filter(|entry| matches!(entry.kind, RepositoryEntryKind::Unreadable(_)));
     let newest = unreadable.map(|entry| &entry.name).max();
     let newer = newest.filter(|name| **name > best.name);
     newer.map_or_else(String::new, |name| {
@@ -155,20 +161,25 @@ pub fn previous_verified_backup(root: &Path, backup: &Path) -> Option<String> {
     let repository = Repository::open(root).ok()?;
     let candidates = repository.candidates(&repository.entries().ok()?, &|| ());
     let named = backup.file_name()?;
-    let own = candidates.iter().find(|one| named == one.name.as_str())?;
-    let before = candidates.iter().filter(|one| {
-        one.verified && one.life.is_some() && one.life == own.life && one.order() < own.order()
+    let current = candidates
+        .iter()
+        .find(|other| named == other.name.as_str())?;
+    let before = candidates.iter().filter(|other| {
+        other.verified
+            && other.incarnation.is_some()
+            && other.incarnation == current.incarnation
+            && other.order() < current.order()
     });
-    let before = before.max_by_key(|one| one.order())?;
+    let before = before.max_by_key(|other| other.order())?;
     Some(before.name.clone())
 }
 
 /// Resolves `latest`, the name of a backup in `root`, or a path, which need not be UTF-8.
 pub fn resolve_snapshot(
-    wanted: &(impl AsRef<OsStr> + ?Sized),
+    selector: &(impl AsRef<OsStr> + ?Sized),
     root: &Path,
 ) -> Result<SelectedSnapshot, SelectSnapshotError> {
-    let text = wanted.as_ref();
+    let text = selector.as_ref();
     let path = Path::new(text);
     // An unreadable path is reported when it is opened.
     let is_path = match path.symlink_metadata() {
@@ -176,13 +187,13 @@ pub fn resolve_snapshot(
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     };
     if text != LATEST && is_path {
-        let whole = path.canonicalize().unwrap_or_else(|_| path.into());
+        let canonical = path.canonicalize().unwrap_or_else(|_| path.into());
         // The repository is the parent of a backup directory, or the grandparent of its snapshot.
-        let above = whole.ancestors().skip(1).take(2).map(Path::to_path_buf);
-        let mut repositories: Vec<_> = above.filter(|dir| has_backups(dir)).collect();
+        let parents = canonical.ancestors().skip(1).take(2).map(Path::to_path_buf);
+        let mut repositories: Vec<_> = parents.filter(|dir| has_backups(dir)).collect();
         // An unreadable repository is reported when its revisions are read.
-        let is_there = root.symlink_metadata().is_ok() && Repository::open(root).is_err();
-        if (is_there || has_backups(root))
+        let is_unreadable = root.symlink_metadata().is_ok() && Repository::open(root).is_err();
+        if (is_unreadable || has_backups(root))
             && !repositories.iter().any(|known| is_same_path(known, root))
         {
             repositories.push(root.into());
@@ -200,7 +211,10 @@ pub fn resolve_snapshot(
         // Corrupt backups match too, so that opening them reports the problem.
         let is_named = |entry: &RepositoryEntry| {
             text == entry.name.as_str()
-                && matches!(entry.kind, EntryKind::Backup(_) | EntryKind::Unreadable(_))
+                && matches!(
+                    entry.kind,
+                    RepositoryEntryKind::Backup(_) | RepositoryEntryKind::Unreadable(_)
+                )
         };
         let entries = Repository::open(root).and_then(|all| all.entries());
         if !entries.is_ok_and(|entries| entries.iter().any(is_named)) {
@@ -226,6 +240,6 @@ fn has_backups(dir: &Path) -> bool {
     entries.is_ok_and(|all| all.iter().any(|entry| entry.metadata().is_some()))
 }
 
-fn is_same_path(one: &Path, other: &Path) -> bool {
-    one.canonicalize().ok() == other.canonicalize().ok()
+fn is_same_path(left: &Path, right: &Path) -> bool {
+    left.canonicalize().ok() == right.canonicalize().ok()
 }

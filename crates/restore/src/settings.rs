@@ -2,9 +2,9 @@
 
 use super::error::RestoreError;
 use crate::new_cluster::initial_cluster::InitialCluster;
-use crate::new_cluster::revision_bump::{RevisionBump, RevisionEvidence};
+use crate::new_cluster::revision_bump::{ObservedRevision, RevisionBump};
 use crate::new_cluster::token::RestoreId;
-use crate::restore_point::RestorePoint;
+use crate::recovery_target::PointInTimeRevision;
 use platform::etcd_version::EtcdVersion;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ pub struct RestoreSettings {
     /// A backup directory or a snapshot file.
     pub source: PathBuf,
     /// The recovery point, if it differs from the revision of the source.
-    pub point: Option<RestorePoint>,
+    pub point: Option<PointInTimeRevision>,
     pub data_dir: PathBuf,
     /// The WAL directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
@@ -29,12 +29,12 @@ pub struct RestoreSettings {
     pub skip_hash_check: bool,
     /// Whether to accept a database with a CORRUPT alarm.
     pub allow_corrupt_alarm: bool,
-    pub witnesses: RevisionSources,
+    pub revision_sources: ObservedRevisionSources,
 }
 
 /// The sources that show which revisions clients may have seen.
 #[derive(Debug, Clone, Default)]
-pub struct RevisionSources {
+pub struct ObservedRevisionSources {
     /// Repositories whose verified backups and change logs are consulted.
     pub repositories: Vec<PathBuf>,
     /// The data directory that is being replaced.
@@ -42,7 +42,7 @@ pub struct RevisionSources {
     /// The WAL directory of `data_dir`, if it is separate.
     pub wal_dir: Option<PathBuf>,
     /// Evidence that the caller already has.
-    pub known: Vec<RevisionEvidence>,
+    pub known: Vec<ObservedRevision>,
 }
 
 impl RestoreSettings {

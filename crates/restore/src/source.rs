@@ -1,22 +1,22 @@
 //! Opens the source of a restore: a backup, a snapshot from any tool, or a member's database.
 
 use super::error::RestoreError;
-use crate::database::read_database_info;
-use crate::restore_point::RestorePoint;
+use crate::recovery_target::PointInTimeRevision;
+use crate::rewrite_database::read_database_info;
 use change_log::{LogHistory, SourceDatabase};
 use disk::regular_file::{RegularFile, read_small};
 use etcd_file::membership::StoredMember;
 use etcd_file::new_cluster::DatabaseInfo;
-use etcd_file::snapshot_file::{TRAILER_BYTES, Trailer};
-use etcd_file::{FilePrefix, ReadAt};
+use etcd_file::snapshot_trailer::{SnapshotTrailer, TRAILER_BYTES};
+use etcd_file::{LengthLimitedFile, ReadAt};
 use host::control_plane_archive::{read_archive, search_archive};
 use policy::metadata::{BackupMetadata, Level};
 use repository::directory::StoredBackup;
-use repository::directory::backup::MAX_METADATA_BYTES;
 use repository::directory::block_hashes;
-use repository::directory::names::{METADATA_FILE, is_archive_file};
-use repository::verify::archives::open_snapshot;
+use repository::directory::file_names::{METADATA_FILE, is_archive_file};
+use repository::directory::stored_backup::MAX_METADATA_BYTES;
 use repository::verify::checksums::parse_backup_name;
+use repository::verify::extract_snapshot::open_snapshot;
 use repository::verify::snapshot::{find_snapshot_file, verify_additional_files};
 use ring::digest::{Context, SHA256};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ pub struct RestoreSource {
     /// The metadata, if this is an etcd-lifeboat backup.
     pub record: Option<BackupMetadata>,
     /// The recovery point, if it differs from the revision of the snapshot.
-    pub point: Option<RestorePoint>,
+    pub point: Option<PointInTimeRevision>,
     /// The contents of `blocks.b3`, if the metadata marks the backup as verified.
     pub(super) hashes: Option<Vec<u8>>,
 }
@@ -56,18 +56,18 @@ impl RestoreSource {
             None => None,
         };
         let file_bytes = file.size_bytes();
-        let (data_bytes, trailer) = match Trailer::from_file_size(file_bytes) {
-            Trailer::Present { data_bytes } => {
+        let (data_bytes, trailer) = match SnapshotTrailer::from_file_size(file_bytes) {
+            SnapshotTrailer::Present { data_bytes } => {
                 let mut trailer = [0; TRAILER_BYTES as usize];
                 file.read_exact_at(&mut trailer, data_bytes)
                     .map_err(RestoreError::io("read", &file_path))?;
                 (data_bytes, Some(trailer))
             }
-            Trailer::Absent => (file_bytes, None),
-            Trailer::Misplaced { odd_bytes } => {
+            SnapshotTrailer::Absent => (file_bytes, None),
+            SnapshotTrailer::Misplaced { trailer_bytes } => {
                 let problem = format!(
                     "invalid SHA-256 trailer: expected {TRAILER_BYTES} bytes, found \
-                     {odd_bytes}; the file is truncated or has extra data at the end"
+                     {trailer_bytes}; the file is truncated or has extra data at the end"
                 );
                 return Err(RestoreError::corrupt(&file_path, problem));
             }
@@ -104,29 +104,31 @@ impl RestoreSource {
 
     /// Reads the state of the database, with the revision of the recovery point if there is one.
     pub fn facts(&self) -> Result<DatabaseInfo, RestoreError> {
-        let facts = read_database_info(&self.data(), &self.path)?;
+        let info = read_database_info(&self.data(), &self.path)?;
         Ok(match &self.point {
-            None => facts,
+            None => info,
             Some(point) => DatabaseInfo {
                 last_record: point.revision,
                 current_revision: point.revision,
-                ..facts
+                ..info
             },
         })
     }
 
     /// Returns the cluster members that etcd would be able to decode.
     pub fn members(&self) -> Result<Vec<StoredMember>, RestoreError> {
-        let facts = read_database_info(&self.data(), &self.path)?;
-        Ok(facts.membership.map_or_else(Vec::new, |all| all.members))
+        let info = read_database_info(&self.data(), &self.path)?;
+        Ok(info
+            .membership
+            .map_or_else(Vec::new, |membership| membership.members))
     }
 
     /// Reads files from the backup's control-plane archive, if any. Paths have no leading slash.
     pub fn read_archived_files(
         &self,
-        is_wanted: &dyn Fn(&str) -> bool,
+        filter: &dyn Fn(&str) -> bool,
     ) -> Result<ArchivedFiles, RestoreError> {
-        self.archive(&|path| read_archive(path, is_wanted))
+        self.archive(&|path| read_archive(path, filter))
     }
 
     /// Reads the files in the control-plane archive that contain `text`.
@@ -158,8 +160,8 @@ impl RestoreSource {
     }
 
     /// Returns the database without the SHA-256 trailer.
-    pub fn data(&self) -> FilePrefix<'_> {
-        FilePrefix::new(&self.file, self.data_bytes)
+    pub fn data(&self) -> LengthLimitedFile<'_> {
+        LengthLimitedFile::new(&self.file, self.data_bytes)
     }
 }
 
@@ -168,7 +170,7 @@ fn read_checked_backup(path: &Path, snapshot: &Path) -> Result<Option<StoredBack
     if !path.is_dir() || path.join(METADATA_FILE).symlink_metadata().is_err() {
         return Ok(None);
     }
-    let damaged = |problem| RestoreError::DamagedBackup {
+    let damaged = |problem| RestoreError::CorruptBackup {
         path: path.into(),
         problem,
     };
@@ -188,7 +190,7 @@ fn read_trusted_block_hashes(
     {
         return Ok(None);
     }
-    let damaged = |problem| RestoreError::DamagedBackup {
+    let damaged = |problem| RestoreError::CorruptBackup {
         path: backup.path(""),
         problem,
     };

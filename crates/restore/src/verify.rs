@@ -4,9 +4,9 @@ use super::error::RestoreError;
 use super::source::RestoreSource;
 use disk::progress::ProgressMonitor;
 use disk::scratch_file;
-use etcd_file::check::{FileOrigin, check};
+use etcd_file::check::{DatabaseFileKind, check};
 use etcd_file::finding::Severity;
-use etcd_file::{FileAccessError, FilePrefix, ReadAt, snapshot_file};
+use etcd_file::{FileAccessError, LengthLimitedFile, ReadAt, snapshot_trailer};
 use repository::directory::block_hashes;
 use repository::directory::block_hashes::BlockCompareError;
 use serde::Serialize;
@@ -64,7 +64,7 @@ pub(super) fn verify_against_source(
         let found =
             block_hashes::first_difference(file, &hashes, &mut |bytes| monitor.advance(bytes))
                 .map_err(|error| match error {
-                    BlockCompareError::Stopped => RestoreError::Stopped,
+                    BlockCompareError::Stopped => RestoreError::Interrupted,
                     BlockCompareError::Read {
                         offset_bytes,
                         error,
@@ -86,7 +86,7 @@ pub(super) fn verify_against_source(
     if has_trailer && !skip_hash_check {
         monitor.step("trailer", source.data_bytes);
         let digests =
-            snapshot_file::digests(file, source.data_bytes, &mut |bytes| monitor.advance(bytes))
+            snapshot_trailer::digests(file, source.data_bytes, &mut |bytes| monitor.advance(bytes))
                 .map_err(|failure| RestoreError::from_failure(&source.path, failure))?;
         if digests.stored != digests.computed {
             let (found, expected) = (hex(&digests.computed), hex(&digests.stored));
@@ -94,10 +94,10 @@ pub(super) fn verify_against_source(
             return Err(RestoreError::corrupt(&source.path, problem));
         }
     }
-    let data = FilePrefix::new(file, source.data_bytes);
+    let data = LengthLimitedFile::new(file, source.data_bytes);
     let origin = match source.trailer {
-        Some(_) => FileOrigin::Snapshot,
-        None => FileOrigin::Database,
+        Some(_) => DatabaseFileKind::Snapshot,
+        None => DatabaseFileKind::Database,
     };
     if let Some(first) = first_database_error(&data, origin, &source.path, scratch_dir, monitor)? {
         return Err(RestoreError::corrupt(&source.path, first));
@@ -112,7 +112,7 @@ pub(super) fn verify_against_source(
 /// Checks all pages and records of a database, and returns the first error.
 pub(super) fn first_database_error(
     data: &dyn ReadAt,
-    origin: FileOrigin,
+    origin: DatabaseFileKind,
     path: &Path,
     scratch_dir: &Path,
     monitor: &dyn ProgressMonitor,

@@ -30,7 +30,7 @@ impl WalSegmentFiles {
                 .push((name.into_owned(), RegularFile::open(&path)?));
         }
         if log.files.is_empty() {
-            Err(RestoreError::NoLog {
+            Err(RestoreError::NoWal {
                 path: wal_dir.into(),
             })
         } else {

@@ -8,19 +8,19 @@
 //! That data directory has a second member that never starts. Without quorum, etcd applies the
 //! committed entries but adds none, not even lease expirations, so the replay is deterministic.
 
-use super::database::{read_database_info, rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
+use super::rewrite_database::{read_database_info, rewrite_pages, write_rewritten_pages};
 use super::source::RestoreSource;
 use crate::copy_database::clone_or_copy;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR};
-use crate::etcd_log::FailureCauseFinder;
+use crate::etcd_fatal_log::EtcdFatalLogScanner;
 use crate::wal_files::WAL_DIR;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
 use etcd_file::bolt::{BoltFile, BoltRewrite};
 use etcd_file::membership::{MemberIdentity, cluster_id};
-use etcd_file::new_cluster::{ClusterChanges, has_alarm, prepare_replay};
+use etcd_file::new_cluster::{NewClusterOptions, has_alarm, prepare_replay};
 use etcd_file::raft::{WalTail, WalWriter, changes_data, no_space_alarm_request, snapshot_file};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -40,20 +40,20 @@ pub(super) fn replay(
     monitor: &dyn ProgressMonitor,
 ) -> Result<PathBuf, RestoreError> {
     let member = |name, url: &str| MemberIdentity::new(name, vec![url.into()], REPLAY_MEMBER_NAME);
-    let own = member(REPLAY_MEMBER_NAME, "http://127.0.0.1:2380");
-    let own_id = own.id;
-    let mut members = [own, member("absent", "http://127.0.0.1:1")];
+    let local = member(REPLAY_MEMBER_NAME, "http://127.0.0.1:2380");
+    let member_id = local.id;
+    let mut members = [local, member("absent", "http://127.0.0.1:1")];
     members.sort_by_key(|member| member.id);
     write_snap_dir(source, &members, data_dir, monitor)?;
-    write_wal(tail, &members, own_id, &data_dir.join(WAL_DIR))?;
+    write_wal(tail, &members, member_id, &data_dir.join(WAL_DIR))?;
     let db = data_dir.join(DB_FILE);
     monitor.step("replay", 0);
-    run_etcd_until(etcd, data_dir, &|| has_end_marker(&db, own_id))?;
+    run_etcd_until(etcd, data_dir, &|| has_end_marker(&db, member_id))?;
 
     // Every rewrite clears NOSPACE alarms, which removes the end marker.
     let file = RegularFile::open(&db)?;
-    let facts = read_database_info(&file, &db)?;
-    let rewritten = rewrite_pages(&db, &file, &facts, &ClusterChanges::default())?;
+    let info = read_database_info(&file, &db)?;
+    let rewritten = rewrite_pages(&db, &file, &info, &NewClusterOptions::default())?;
     let file = std::fs::OpenOptions::new().write(true).open(&db);
     let file = file.map_err(RestoreError::io("open", &db))?;
     write_rewritten_pages(&file, &db, &rewritten)?;
@@ -68,13 +68,13 @@ fn write_snap_dir(
 ) -> Result<(), RestoreError> {
     let (dir, db) = (data_dir.join(SNAP_DIR), data_dir.join(DB_FILE));
     durable_file::create_dir_all(&dir).map_err(RestoreError::io("create", &dir))?;
-    let placed = clone_or_copy(source, &db, monitor)?;
+    let copied = clone_or_copy(source, &db, monitor)?;
     let copy = RegularFile::open(&db)?;
     let bolt = BoltFile::open(&copy).map_err(RestoreError::corrupt_in(&source.path))?;
     let mut rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::corrupt_in(&source.path))?;
     let rewritten = prepare_replay(&mut rewrite, members).and_then(|()| rewrite.finish());
     let rewritten = rewritten.map_err(RestoreError::corrupt_in(&source.path))?;
-    write_rewritten_pages(&placed.file, &db, &rewritten)?;
+    write_rewritten_pages(&copied.file, &db, &rewritten)?;
     let (name, bytes) = snapshot_file(members);
     let path = dir.join(name);
     durable_file::write(&path, &bytes).map_err(RestoreError::io("write", &path))
@@ -83,13 +83,13 @@ fn write_snap_dir(
 fn write_wal(
     tail: &WalTail<'_, '_>,
     members: &[MemberIdentity],
-    own_id: u64,
+    member_id: u64,
     dir: &Path,
 ) -> Result<(), RestoreError> {
     let path = dir.join(WalWriter::FILE_NAME);
     let created = durable_file::create_dir_all(dir).and_then(|()| durable_file::create(&path));
     let mut file = created.map_err(RestoreError::io("create", &path))?;
-    let mut wal = WalWriter::begin(members, own_id, cluster_id(members));
+    let mut wal = WalWriter::begin(members, member_id, cluster_id(members));
     let mut written = Ok(());
     let read = tail.for_each_entry(&mut |entry| {
         if written.is_ok() && changes_data(entry) {
@@ -98,7 +98,7 @@ fn write_wal(
         }
     });
     read.map_err(RestoreError::not_replayed)?;
-    wal.request(&no_space_alarm_request(own_id));
+    wal.request(&no_space_alarm_request(member_id));
     wal.commit();
     written
         .and_then(|()| durable_file::append(&mut file, &wal.take()))
@@ -107,11 +107,11 @@ fn write_wal(
 
 /// Returns whether etcd has committed the last entry to its database. A read that races with a
 /// commit can fail, and is retried by the caller.
-fn has_end_marker(db: &Path, own_id: u64) -> bool {
+fn has_end_marker(db: &Path, member_id: u64) -> bool {
     let read = || {
         let file = RegularFile::open(db).ok()?;
         let bolt = BoltFile::open(&file).ok()?;
-        has_alarm(&BoltRewrite::new(&bolt).ok()?, own_id).ok()
+        has_alarm(&BoltRewrite::new(&bolt).ok()?, member_id).ok()
     };
     read() == Some(true)
 }
@@ -146,7 +146,7 @@ fn run_etcd_until(
     let mut child = KillOnDrop(child);
     let log = child.0.stderr.take().map(BufReader::new);
     let reader = std::thread::spawn(move || {
-        let (mut cause, mut last) = (FailureCauseFinder::default(), None);
+        let (mut cause, mut last) = (EtcdFatalLogScanner::default(), None);
         for line in log
             .into_iter()
             .flat_map(|log| log.split(b'\n'))

@@ -1,22 +1,22 @@
 //! Writes a standalone snapshot with a bumped revision or at a recovery point, for other tools.
 
-use super::database::{rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
 use super::plan::ensure_space;
-use super::settings::RevisionSources;
+use super::rewrite_database::{rewrite_pages, write_rewritten_pages};
+use super::settings::ObservedRevisionSources;
 use super::source::RestoreSource;
 use crate::copy_database::clone_or_copy;
-use crate::new_cluster::revision_bump::{BumpTarget, RevisionBump};
+use crate::highest_seen_revision::choose_bump_target;
+use crate::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
 use crate::point_in_time::roll_forward::move_to_recovery_point;
-use crate::revision_floor::choose_bump_target;
 use crate::verify::{VerificationMethod, verify_against_source};
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
 use disk::scratch_file;
-use etcd_file::FilePrefix;
-use etcd_file::new_cluster::ClusterChanges;
-use etcd_file::snapshot_file::sha256;
+use etcd_file::LengthLimitedFile;
+use etcd_file::new_cluster::NewClusterOptions;
+use etcd_file::snapshot_trailer::sha256;
 use jiff::Timestamp;
 use repository::directory::Repository;
 use serde::Serialize;
@@ -46,11 +46,11 @@ pub fn write_standalone_snapshot(
     source: &RestoreSource,
     out: &Path,
     bump: RevisionBump,
-    witnesses: &RevisionSources,
+    sources: &ObservedRevisionSources,
     skip_hash_check: bool,
     now: Timestamp,
     monitor: &dyn ProgressMonitor,
-) -> Result<(StandaloneSnapshot, Option<BumpTarget>), RestoreError> {
+) -> Result<(StandaloneSnapshot, Option<BumpedRevision>), RestoreError> {
     if source.trailer.is_none() && !skip_hash_check {
         return Err(RestoreError::NoTrailer {
             path: source.path.clone(),
@@ -66,11 +66,11 @@ pub fn write_standalone_snapshot(
         return Err(RestoreError::InRepository { path: dir.into() });
     }
     ensure_space(dir, source.file.size_bytes())?;
-    let facts = source.facts()?;
-    let target = choose_bump_target(bump, &facts, witnesses, now)?;
+    let info = source.facts()?;
+    let target = choose_bump_target(bump, &info, sources, now)?;
     let revision = target
         .as_ref()
-        .map_or(facts.current_revision, |target| target.revision);
+        .map_or(info.current_revision, |target| target.revision);
     let out = if out.is_dir() {
         out.join(format!("snapshot-from-revision-{revision}.db"))
     } else {
@@ -84,21 +84,21 @@ pub fn write_standalone_snapshot(
     let partial = Path::new(&name);
     // A killed process may have left a partial file.
     let _ = durable_file::remove_file(partial);
-    let made = || -> Result<_, RestoreError> {
-        let placed = clone_or_copy(source, partial, monitor)?;
-        let copied = placed.open_reader(source, partial)?;
-        let file = &placed.file;
-        let proof = verify_against_source(source, &copied, skip_hash_check, dir, monitor)?;
-        let changes = ClusterChanges {
+    let created = || -> Result<_, RestoreError> {
+        let copy = clone_or_copy(source, partial, monitor)?;
+        let reader = copy.open_reader(source, partial)?;
+        let file = &copy.file;
+        let verification = verify_against_source(source, &reader, skip_hash_check, dir, monitor)?;
+        let changes = NewClusterOptions {
             members: None,
             revision: target.as_ref().map(|target| target.revision),
         };
-        let later = move_to_recovery_point(source, &copied.file, (file, partial), dir, monitor)?;
-        let data = match &later {
-            Some(later) => later.data(),
-            None => FilePrefix::new(&copied.file, source.data_bytes),
+        let moved = move_to_recovery_point(source, &reader.file, (file, partial), dir, monitor)?;
+        let data = match &moved {
+            Some(moved) => moved.data(),
+            None => LengthLimitedFile::new(&reader.file, source.data_bytes),
         };
-        let rewritten = rewrite_pages(&source.path, &data, &facts, &changes)?;
+        let rewritten = rewrite_pages(&source.path, &data, &info, &changes)?;
         write_rewritten_pages(file, partial, &rewritten)?;
         let failed = || RestoreError::io("write", partial);
         let written = RegularFile::open(partial)?;
@@ -115,14 +115,14 @@ pub fn write_standalone_snapshot(
         Ok(StandaloneSnapshot {
             snapshot: out.clone(),
             revision,
-            proof,
+            proof: verification,
             size_bytes: rewritten.new_bytes + digest.len() as u64,
         })
     };
-    let made = made().inspect_err(|_| {
+    let created = created().inspect_err(|_| {
         let _ = durable_file::remove_file(partial);
     });
-    Ok((made?, target))
+    Ok((created?, target))
 }
 
 /// A snapshot file that is removed on drop.
@@ -136,22 +136,22 @@ pub fn temporary_snapshot(
     source: &RestoreSource,
     monitor: &dyn ProgressMonitor,
 ) -> Result<TemporarySnapshot, RestoreError> {
-    let place = scratch_file::dir();
-    let dir = TempDir::with_prefix_in("etcd-lifeboat-", &place);
-    let dir = dir.map_err(RestoreError::io("create a directory in", &place))?;
-    let nobody = RevisionSources::default();
+    let parent = scratch_file::dir();
+    let dir = TempDir::with_prefix_in("etcd-lifeboat-", &parent);
+    let dir = dir.map_err(RestoreError::io("create a directory in", &parent))?;
+    let no_sources = ObservedRevisionSources::default();
     let now = Timestamp::UNIX_EPOCH;
-    let (made, _) = write_standalone_snapshot(
+    let (created, _) = write_standalone_snapshot(
         source,
         dir.path(),
         RevisionBump::None,
-        &nobody,
+        &no_sources,
         false,
         now,
         monitor,
     )?;
     Ok(TemporarySnapshot {
-        path: made.snapshot,
+        path: created.snapshot,
         _dir: dir,
     })
 }

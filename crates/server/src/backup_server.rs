@@ -1,23 +1,23 @@
 //! Starts the backup server: its main loop and the background tasks around it.
 
+use crate::backup_plan::BackupPlan;
 #[cfg(feature = "kubernetes")]
-use crate::cluster::{backup_watch, node_backup};
+use crate::cluster::{backup_watch, node_backup_status};
 use crate::http::listener;
 #[cfg(feature = "kubernetes")]
-use crate::http::secure::{self, SecureListenerConfig};
+use crate::http::secure::{self, MetricsTlsConfig};
 use crate::main_loop::MainLoop;
-use crate::plan::BackupPlan;
 use crate::state::{ServerState, StaticConfig};
 use crate::supervisor;
 use crate::tasks::upgrade_readiness::{self, UpgradeCheckFn};
 #[cfg(feature = "offsite")]
-use crate::upload::config::UploadConfig;
+use crate::upload::config::UploadMode;
 #[cfg(all(feature = "kubernetes", feature = "offsite"))]
 use crate::upload::target_watch::TargetWatcher;
 #[cfg(feature = "offsite")]
 use crate::upload::uploader::Uploader;
-use backup::node::NodeOptions;
-use backup::stop::Stop;
+use backup::node_discovery::NodeDiscoveryOptions;
+use backup::stop_signal::StopSignal;
 use disk::DiskWatchdog;
 use policy::schedule::defrag_window::DefragWindow;
 use std::net::SocketAddr;
@@ -25,8 +25,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
-pub struct ServerOptions {
-    pub node: NodeOptions,
+pub struct BackupServerOptions {
+    pub node: NodeDiscoveryOptions,
     pub backup_path: PathBuf,
     /// The initial plan. It changes only with `follow_backup`.
     pub plan: BackupPlan,
@@ -37,13 +37,13 @@ pub struct ServerOptions {
     pub check_upgrade: UpgradeCheckFn,
     /// Also serves `/metrics` over TLS.
     #[cfg(feature = "kubernetes")]
-    pub secure_listener: Option<SecureListenerConfig>,
+    pub secure_listener: Option<MetricsTlsConfig>,
     /// The `Backup` resource to take the plan from, for a server in a static pod.
     #[cfg(feature = "kubernetes")]
     pub follow_backup: Option<String>,
     /// The initial upload configuration. It changes only with `follow_offsite_target`.
     #[cfg(feature = "offsite")]
-    pub uploads: UploadConfig,
+    pub uploads: UploadMode,
     /// Whether to take the upload configuration from the cluster's `OffsiteTarget`.
     #[cfg(all(feature = "kubernetes", feature = "offsite"))]
     pub follow_offsite_target: bool,
@@ -53,7 +53,7 @@ pub struct ServerOptions {
 }
 
 /// Runs until `stop` is signaled. The background tasks end with the runtime.
-pub async fn run(options: ServerOptions, stop: Stop) {
+pub async fn run(options: BackupServerOptions, stop: StopSignal) {
     let plan = watch::Sender::new(options.plan.clone());
     let requests = watch::Sender::new(0);
     let config = StaticConfig {
@@ -62,24 +62,24 @@ pub async fn run(options: ServerOptions, stop: Stop) {
         host_root: options.node.host_root.clone(),
     };
     let state = Arc::new(ServerState::new(config, plan.subscribe()));
-    let (watched, shown) = (state.clone(), state.clone());
+    let (scan_state, http_state) = (state.clone(), state.clone());
     supervisor::spawn("backup directory scan", move || {
-        watched.clone().watch_repository()
+        scan_state.clone().watch_repository()
     });
-    let checked = state.clone();
+    let check_state = state.clone();
     supervisor::spawn("upgrade check", move || {
-        upgrade_readiness::check_periodically(checked.clone(), options.check_upgrade)
+        upgrade_readiness::check_periodically(check_state.clone(), options.check_upgrade)
     });
     supervisor::spawn("health and metrics endpoint", move || {
-        listener::serve(options.listen, shown.clone())
+        listener::serve(options.listen, http_state.clone())
     });
     #[cfg(feature = "kubernetes")]
     if let Some(listener) = options.secure_listener.clone() {
-        match node_backup::in_cluster_client() {
+        match node_backup_status::in_cluster_client() {
             Some(client) => {
-                let shown = state.clone();
+                let http_state = state.clone();
                 supervisor::spawn("TLS metrics endpoint", move || {
-                    secure::serve(listener.clone(), client.clone(), shown.clone())
+                    secure::serve(listener.clone(), client.clone(), http_state.clone())
                 });
             }
             None => tracing::error!(
@@ -89,16 +89,16 @@ pub async fn run(options: ServerOptions, stop: Stop) {
             ),
         }
     }
-    let writes = Arc::<tokio::sync::Mutex<()>>::default();
+    let write_lock = Arc::<tokio::sync::Mutex<()>>::default();
     #[cfg(feature = "offsite")]
     let uploads = watch::Sender::new(options.uploads.clone());
     #[cfg(feature = "offsite")]
     let uploader = Uploader {
-        wanted: uploads.subscribe(),
+        config: uploads.subscribe(),
         backup_path: options.backup_path.clone(),
         stop: stop.clone(),
         state: state.clone(),
-        writes: writes.clone(),
+        write_lock: write_lock.clone(),
     };
     #[cfg(feature = "offsite")]
     supervisor::spawn("off-site uploads", move || uploader.clone().run());
@@ -111,14 +111,14 @@ pub async fn run(options: ServerOptions, stop: Stop) {
         disk: DiskWatchdog::default(),
         hung: Mutex::default(),
         state: state.clone(),
-        writes,
+        write_lock,
         defragment_between: options.defragment_between,
     };
     let plans = plan.subscribe();
     #[cfg(all(feature = "kubernetes", feature = "offsite"))]
-    let also = options.follow_target(uploads);
+    let spawn_extra = options.follow_target(uploads);
     #[cfg(all(feature = "kubernetes", not(feature = "offsite")))]
-    let also = None;
+    let spawn_extra = None;
     #[cfg(feature = "kubernetes")]
     backup_watch::start(
         options.follow_backup.as_deref(),
@@ -126,12 +126,12 @@ pub async fn run(options: ServerOptions, stop: Stop) {
         &state,
         plan,
         requests,
-        also,
+        spawn_extra,
     );
     main_loop.run(plans).await;
 }
 
-impl ServerOptions {
+impl BackupServerOptions {
     fn is_in_pod(&self) -> bool {
         // The kubelet may start a static pod before it knows the API server's Service.
         #[cfg(feature = "kubernetes")]
@@ -146,7 +146,7 @@ impl ServerOptions {
     #[cfg(all(feature = "kubernetes", feature = "offsite"))]
     fn follow_target(
         &self,
-        wanted: watch::Sender<UploadConfig>,
+        uploads: watch::Sender<UploadMode>,
     ) -> Option<backup_watch::ClientTaskSpawner> {
         if !self.follow_offsite_target {
             return None;
@@ -156,7 +156,7 @@ impl ServerOptions {
         let target = TargetWatcher {
             node,
             credentials,
-            wanted,
+            config: uploads,
         };
         let start = move |client: kube::Client| {
             let target = target.clone();
@@ -167,7 +167,7 @@ impl ServerOptions {
         if self.follow_backup.is_some() {
             return Some(Box::new(start));
         }
-        if let Some(client) = node_backup::in_cluster_client() {
+        if let Some(client) = node_backup_status::in_cluster_client() {
             start(client);
         }
         None

@@ -1,4 +1,4 @@
-//! Implements the long-running processes: [`backup_server`], `volume_server` and `operator_server`.
+//! Implements the long-running processes: [`backup_server`], `volume_copy_server` and `operator_server`.
 //!
 //! Each has a `run` function that takes plain options and logs through `tracing`. The caller sets
 //! up the runtime, logging, signal handling and the sandbox.
@@ -7,11 +7,12 @@
 //! background task is restarted. The operator, like a CLI command, exits on a panic, so that the
 //! failure is noticed.
 //!
-//! - `main_loop`, `plan`, `run_failure`: take backups on a schedule and retry failed ones.
+//! - `main_loop`, `backup_plan`, `run_failure`: take backups on a schedule and retry failed ones.
 //! - `tasks`, `upload`: background work, which `supervisor` restarts after a panic.
 //! - `state`: the state that the main loop and the tasks share.
 //! - `cluster`, `metrics`, `http`: report that state to Kubernetes and Prometheus.
 
+mod backup_plan;
 pub mod backup_server;
 #[cfg(feature = "kubernetes")]
 mod cluster;
@@ -20,7 +21,6 @@ mod main_loop;
 mod metrics;
 #[cfg(feature = "kubernetes")]
 pub mod operator_server;
-mod plan;
 mod run_failure;
 mod state;
 mod supervisor;
@@ -28,17 +28,17 @@ mod tasks;
 #[cfg(feature = "offsite")]
 mod upload;
 #[cfg(feature = "kubernetes")]
-pub mod volume_server;
+pub mod volume_copy_server;
 
+pub use backup_plan::{BackupPlan, ScheduleAndRetention};
 #[cfg(feature = "kubernetes")]
 pub use cluster::backup_watch::raise_oom_score;
 #[cfg(feature = "kubernetes")]
-pub use cluster::credential::{CredentialError, NodeCredential};
+pub use cluster::sidecar_credential::{SidecarApiCredential, SidecarCredentialError};
 #[cfg(feature = "kubernetes")]
-pub use http::secure::{CertificateFiles, SecureListenerConfig};
-pub use plan::{BackupPlan, ScheduleSettings};
+pub use http::secure::{MetricsCertFiles, MetricsTlsConfig};
 pub use tasks::upgrade_readiness::UpgradeCheckFn;
 #[cfg(feature = "offsite")]
 pub use upload::config::{
-    RecipientKeySource, UploadConfig, UploadPlan, UploadScheduleError, parse_upload_schedule,
+    RecipientKeySource, UploadMode, UploadPlan, UploadScheduleError, parse_upload_schedule,
 };

@@ -1,6 +1,6 @@
 //! Takes backups on schedule, staggers them across members and retries after failures.
 
-use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
+use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
 use crate::run_failure::{RunFailure, classify};
 use crate::state::inventory::has_passed;
 use crate::state::{ServerState, locked};
@@ -8,8 +8,8 @@ use crate::supervisor;
 use crate::tasks::change_log::{ChangeLogTask, FINAL_FLUSH_TIMEOUT};
 use crate::tasks::defrag::Defragmenter;
 use crate::tasks::scrub::ScrubTask;
-use backup::node::{NodeBackupSettings, NodeOptions};
-use backup::stop::{Stop, UntilStopped};
+use backup::node_discovery::{NodeBackupSettings, NodeDiscoveryOptions};
+use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use backup::{BackupRunError, BackupRunEvent, BackupRunSettings, BackupRunner};
 use disk::DiskWatchdog;
 use disk::progress::NoopMonitor;
@@ -26,7 +26,7 @@ use policy::schedule::scheduler::{Scheduler, SchedulerAction, retry_delay};
 use policy::schedule::stagger;
 use repository::directory::{Repository, ServerLock};
 use repository::logbook::LogbookEvent;
-use repository::logbook::event::{FailureEvent, truncate_problem};
+use repository::logbook::event::{BackupFailureEvent, truncate_problem};
 use repository::logbook::file::record_event;
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
@@ -37,12 +37,12 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 pub(crate) struct MainLoop {
-    pub(crate) node: NodeOptions,
+    pub(crate) node: NodeDiscoveryOptions,
     pub(crate) backup_path: PathBuf,
     /// Whether this server runs in a pod. A systemd service on the same node yields to a pod,
     /// because only a pod reports to the cluster.
     pub(crate) is_in_pod: bool,
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopSignal,
     /// Changes when an on-demand backup is requested.
     pub(crate) requests: watch::Receiver<u64>,
     pub(crate) disk: DiskWatchdog,
@@ -50,7 +50,7 @@ pub(crate) struct MainLoop {
     pub(crate) hung: Mutex<BTreeSet<PathBuf>>,
     pub(crate) state: Arc<ServerState>,
     /// Held during any change to the repository, such as a backup run or a repair.
-    pub(crate) writes: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) write_lock: Arc<tokio::sync::Mutex<()>>,
     /// The defragmentation window set by the flag.
     pub(crate) defragment_between: Option<DefragWindow>,
 }
@@ -67,18 +67,18 @@ async fn changed<T>(receiver: &mut watch::Receiver<T>) {
 impl MainLoop {
     /// Follows the current plan until the server is stopped.
     pub(crate) async fn run(&self, mut plan: watch::Receiver<BackupPlan>) {
-        let mut seat = None;
+        let mut lock = None;
         let mut requests = self.requests.clone();
-        while !self.stop.wanted() {
+        while !self.stop.is_requested() {
             let current = plan.borrow_and_update().clone();
             match current {
                 BackupPlan::On(settings) => {
                     let scrub = ScrubTask {
                         backup_path: &self.backup_path,
                         stop: &self.stop,
-                        is_ours: &|| self.state.is_active(),
+                        is_active: &|| self.state.is_active(),
                         on_read: &|| self.state.request_scan(),
-                        writes: &self.writes,
+                        write_lock: &self.write_lock,
                         max_bytes_per_s: self.node.max_bytes_per_s,
                     };
                     let change_log = ChangeLogTask {
@@ -86,7 +86,7 @@ impl MainLoop {
                         backup_path: &self.backup_path,
                         stop: &self.stop,
                         state: &self.state,
-                        writes: &self.writes,
+                        write_lock: &self.write_lock,
                         finish: Notify::new(),
                     };
                     let mut logging =
@@ -95,12 +95,12 @@ impl MainLoop {
                         node: &self.node,
                         backup_path: &self.backup_path,
                         state: &self.state,
-                        writes: &self.writes,
+                        write_lock: &self.write_lock,
                         window: self.defragment_between,
                         zone: &settings.zone,
                     };
                     tokio::select! {
-                        () = self.run_schedule(&settings, &mut plan, &mut requests, &mut seat) => {}
+                        () = self.run_schedule(&settings, &mut plan, &mut requests, &mut lock) => {}
                         () = supervisor::supervise("backup scrub", || scrub.run()) => {}
                         () = &mut logging => {}
                         () = supervisor::supervise("defragmentation", || defragmenter.run()) => {}
@@ -108,13 +108,13 @@ impl MainLoop {
                     change_log.finish.notify_one();
                     let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, logging).await;
                 }
-                BackupPlan::Reading => tokio::select! {
+                BackupPlan::Loading => tokio::select! {
                     () = self.stop.wait() => {}
                     () = changed(&mut plan) => {}
                 },
-                BackupPlan::Off(why) => {
-                    seat = None;
-                    tracing::info!("not taking backups: {why}");
+                BackupPlan::Off(reason) => {
+                    lock = None;
+                    tracing::info!("not taking backups: {reason}");
                     tokio::select! {
                         () = self.stop.wait() => {}
                         () = changed(&mut plan) => {}
@@ -140,8 +140,8 @@ impl MainLoop {
     /// Polls the server lock, so that this server stops reporting while another one holds it.
     async fn watch_server_lock(&self) {
         loop {
-            let is_taken = self.in_backup_dir(ServerLock::is_held).await;
-            self.state.set_standby(matches!(is_taken, Ok(Ok(true))));
+            let is_held = self.in_backup_dir(ServerLock::is_held).await;
+            self.state.set_standby(matches!(is_held, Ok(Ok(true))));
             tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
     }
@@ -152,18 +152,18 @@ impl MainLoop {
         let mut reported = false;
         // The claim is held until this server acquires the lock.
         let mut claim = None;
-        while !self.stop.wanted() {
+        while !self.stop.is_requested() {
             let is_in_pod = self.is_in_pod;
-            let taking = move |path: &Path| {
+            let try_lock = move |path: &Path| {
                 if !is_in_pod && ServerLock::is_claimed(path)? {
                     return Ok(None);
                 }
                 ServerLock::try_acquire(path)
             };
-            match self.in_backup_dir(taking).await {
-                Ok(Ok(Some(seat))) => {
+            match self.in_backup_dir(try_lock).await {
+                Ok(Ok(Some(lock))) => {
                     self.state.set_standby(false);
-                    return Some(seat);
+                    return Some(lock);
                 }
                 Ok(Ok(None)) => {
                     self.state.set_standby(true);
@@ -213,11 +213,11 @@ impl MainLoop {
     /// the wait can take days, and an outdated retention policy must not delete backups.
     async fn ensure_server_lock(
         &self,
-        seat: &mut Option<ServerLock>,
+        lock: &mut Option<ServerLock>,
         plan: &watch::Receiver<BackupPlan>,
     ) -> bool {
-        if seat.is_none() {
-            *seat = self.acquire_server_lock().await;
+        if lock.is_none() {
+            *lock = self.acquire_server_lock().await;
         }
         !plan.has_changed().unwrap_or(false)
     }
@@ -225,65 +225,65 @@ impl MainLoop {
     /// Takes backups according to `settings` until the plan changes.
     async fn run_schedule(
         &self,
-        settings: &ScheduleSettings,
+        settings: &ScheduleAndRetention,
         plan: &mut watch::Receiver<BackupPlan>,
         requests: &mut watch::Receiver<u64>,
-        seat: &mut Option<ServerLock>,
+        lock: &mut Option<ServerLock>,
     ) {
-        if !self.ensure_server_lock(seat, plan).await {
+        if !self.ensure_server_lock(lock, plan).await {
             return;
         }
-        let ScheduleSettings {
+        let ScheduleAndRetention {
             schedule_text,
             schedule,
             zone,
             keep,
         } = settings;
         let keep = *keep;
-        let mut agenda = Scheduler::new(schedule.clone(), zone.clone(), Timestamp::now());
+        let mut scheduler = Scheduler::new(schedule.clone(), zone.clone(), Timestamp::now());
         tracing::info!(
             schedule = schedule_text,
             timezone = zone.iana_name(),
             repository = %self.backup_path.display(),
-            next_due = agenda.next_due().map(tracing::field::display),
+            next_due = scheduler.next_due().map(tracing::field::display),
             "started"
         );
         if let Some(warning) = cron::surprising_schedule_warning(schedule_text) {
             tracing::warn!("schedule {warning}");
         }
-        if self.missed_scheduled_run(&agenda).await {
+        if self.missed_scheduled_run(&scheduler).await {
             tracing::info!("no up-to-date scheduled backup found; taking one now");
-            self.back_up_all_instances(&mut agenda, Trigger::CatchUp, keep, plan)
+            self.back_up_all_instances(&mut scheduler, Trigger::CatchUp, keep, plan)
                 .await;
         }
-        while !self.stop.wanted() && !plan.has_changed().unwrap_or(false) {
-            match agenda.poll(Timestamp::now()) {
+        while !self.stop.is_requested() && !plan.has_changed().unwrap_or(false) {
+            match scheduler.poll(Timestamp::now()) {
                 SchedulerAction::Run(_) => {
                     // After failures the next run is due immediately, so check for a claim here
                     // too.
                     if self.is_claimed_by_pod().await {
-                        *seat = None;
+                        *lock = None;
                         return;
                     }
-                    if !self.ensure_server_lock(seat, plan).await {
+                    if !self.ensure_server_lock(lock, plan).await {
                         return;
                     }
-                    self.back_up_all_instances(&mut agenda, Trigger::Schedule, keep, plan)
+                    self.back_up_all_instances(&mut scheduler, Trigger::Schedule, keep, plan)
                         .await;
                 }
                 SchedulerAction::Wait(duration) => tokio::select! {
                     () = self.stop.sleep(duration) => {}
                     () = changed(plan) => return,
                     () = self.wait_for_pod_claim() => {
-                        *seat = None;
+                        *lock = None;
                         return;
                     }
                     () = changed(requests) => {
-                        if !self.ensure_server_lock(seat, plan).await {
+                        if !self.ensure_server_lock(lock, plan).await {
                             return;
                         }
                         tracing::info!("taking an on-demand backup");
-                        self.back_up_all_instances(&mut agenda, Trigger::Request, keep, plan).await;
+                        self.back_up_all_instances(&mut scheduler, Trigger::Request, keep, plan).await;
                     }
                 },
                 SchedulerAction::Never => {
@@ -302,34 +302,38 @@ impl MainLoop {
 
     /// Returns whether a backup was due while the server was stopped. Disk errors are left for the
     /// backup run to report.
-    async fn missed_scheduled_run(&self, agenda: &Scheduler) -> bool {
+    async fn missed_scheduled_run(&self, scheduler: &Scheduler) -> bool {
         let path = self.backup_path.clone();
-        let looking = move || {
-            let entries = Repository::open_as_owner(&path).and_then(|all| all.local_entries());
-            let own = entries.ok()?.into_iter().filter_map(|entry| {
+        let find_newest = move || {
+            let entries =
+                Repository::open_as_owner(&path).and_then(|repository| repository.local_entries());
+            let start_times = entries.ok()?.into_iter().filter_map(|entry| {
                 let record = entry
                     .metadata()
                     .filter(|record| record.origin == DEFAULT_ORIGIN);
                 let started_at = record.map(|record| record.started_at);
                 started_at.filter(|at| has_passed(*at, Timestamp::now()))
             });
-            own.max()
+            start_times.max()
         };
-        let newest = self.disk.run("reading the backup directory", looking).await;
-        agenda.has_missed_run(newest.ok().flatten(), Timestamp::now())
+        let newest = self
+            .disk
+            .run("reading the backup directory", find_newest)
+            .await;
+        scheduler.has_missed_run(newest.ok().flatten(), Timestamp::now())
     }
 
     /// Backs up each etcd instance on the node in turn. A plan change interrupts waiting, but not a
     /// backup in progress.
     async fn back_up_all_instances(
         &self,
-        agenda: &mut Scheduler,
+        scheduler: &mut Scheduler,
         trigger: Trigger,
         keep: RetentionConfig,
         plan: &watch::Receiver<BackupPlan>,
     ) {
         let others = self
-            .back_up_main_instance(agenda, trigger, keep, plan)
+            .back_up_main_instance(scheduler, trigger, keep, plan)
             .await;
         let Some(others) = others.filter(|_| !plan.has_changed().unwrap_or(false)) else {
             return;
@@ -355,11 +359,11 @@ impl MainLoop {
         let keep = RetentionConfig::without_tiers(keep.policy);
         let name = settings.etcd.clone().unwrap_or_default();
         let path = Repository::additional_etcd_root(&self.backup_path, &name);
-        let made = self.back_up_into(&path, &settings, keep).await;
-        if self.stop.wanted() {
+        let result = self.back_up_into(&path, &settings, keep).await;
+        if self.stop.is_requested() {
             return;
         }
-        let problem = made.err().map(|error| {
+        let problem = result.err().map(|error| {
             tracing::error!(
                 etcd = name,
                 reason = error.reason().name(),
@@ -374,13 +378,13 @@ impl MainLoop {
     /// the node's additional etcd instances if its configuration files could be read.
     async fn back_up_main_instance(
         &self,
-        agenda: &mut Scheduler,
+        scheduler: &mut Scheduler,
         trigger: Trigger,
         keep: RetentionConfig,
         plan: &watch::Receiver<BackupPlan>,
     ) -> Option<Vec<BackupRunSettings>> {
         let mut plan = plan.clone();
-        let period = agenda.period(Timestamp::now());
+        let period = scheduler.period(Timestamp::now());
         // The first attempt uses this result. A retry rereads the node's files, which may have
         // caused the failure.
         let node = self.discover(trigger.clone()).await;
@@ -388,7 +392,7 @@ impl MainLoop {
             Ok(node) => self.stagger_delay(node, period).await,
             Err(_) => Duration::ZERO,
         };
-        let mut found = Some(node);
+        let mut discovered = Some(node);
         if !delay.is_zero() {
             tracing::info!(
                 delay_s = delay.as_secs(),
@@ -402,13 +406,13 @@ impl MainLoop {
         }
         let mut others = None;
         let mut failures = 0;
-        while !self.stop.wanted() {
+        while !self.stop.is_requested() {
             self.state.record_attempt(Timestamp::now());
-            let node = match found.take() {
+            let node = match discovered.take() {
                 Some(node) => node,
                 None => self.discover(trigger.clone()).await,
             };
-            let made = match node {
+            let result = match node {
                 Ok(mut node) => {
                     others = Some(std::mem::take(&mut node.others));
                     self.run_once(node, keep).await
@@ -418,16 +422,16 @@ impl MainLoop {
                     Err(failed)
                 }
             };
-            match made {
+            match result {
                 Ok(()) => {
                     self.state.record_success();
                     return others;
                 }
-                Err(_) if self.stop.wanted() => return None,
+                Err(_) if self.stop.is_requested() => return None,
                 Err(RunFailure {
                     reason,
                     problem,
-                    waits_for_the_next_run: true,
+                    skip_retry: true,
                 }) => {
                     tracing::error!(
                         reason = reason.name(),
@@ -461,7 +465,10 @@ impl MainLoop {
                         () = self.wait_for_pod_claim() => return None,
                     }
                     // The next run takes over with a new failure count.
-                    if agenda.next_due().is_some_and(|due| due <= Timestamp::now()) {
+                    if scheduler
+                        .next_due()
+                        .is_some_and(|due| due <= Timestamp::now())
+                    {
                         return others;
                     }
                 }
@@ -473,7 +480,7 @@ impl MainLoop {
     /// Returns how long to delay this member's backup to stagger it with the other members.
     async fn stagger_delay(&self, node: &NodeBackupSettings, period: Duration) -> Duration {
         // The run queries the member again, because the leader may change during the delay.
-        let known = async {
+        let query = async {
             let member = MemberClient::connect(&node.main.connection).await.ok()?;
             // A learner refuses to list the members, and etcd counts that as a failed request.
             let status = member.status().await.ok().filter(|own| !own.learner)?;
@@ -490,7 +497,7 @@ impl MainLoop {
         };
         // If the member is unreachable, the backup run reports the error.
         tokio::select! {
-            delay = known => delay.unwrap_or_default(),
+            delay = query => delay.unwrap_or_default(),
             () = self.stop.wait() => Duration::ZERO,
         }
     }
@@ -500,11 +507,11 @@ impl MainLoop {
         let node = self.node.clone();
         let reading = move || node.backup_settings(DEFAULT_ORIGIN, trigger);
         let read = self.disk.run("reading the node's files", reading).await;
-        let read = read.map_err(BackupRunError::DiskHangs)?;
+        let read = read.map_err(BackupRunError::DiskHang)?;
         read.map_err(|problem| RunFailure {
             reason: problem.reason,
             problem: problem.short,
-            waits_for_the_next_run: false,
+            skip_retry: false,
         })
     }
 
@@ -514,7 +521,7 @@ impl MainLoop {
         if failed.reason == FailureReason::NoEtcd {
             return;
         }
-        let event = LogbookEvent::Failure(FailureEvent {
+        let event = LogbookEvent::Failure(BackupFailureEvent {
             reason: failed.reason.name().into(),
             problem: truncate_problem(&failed.problem),
         });
@@ -531,8 +538,8 @@ impl MainLoop {
         keep: RetentionConfig,
     ) -> Result<(), RunFailure> {
         node.main.source = self.state.source.borrow().clone().or(node.main.source);
-        let made = self.back_up_into(&self.backup_path, &node.main, keep).await;
-        made.map_err(|error| classify(error, node.is_guessed))
+        let result = self.back_up_into(&self.backup_path, &node.main, keep).await;
+        result.map_err(|error| classify(error, node.is_guessed))
     }
 
     /// Takes a backup in the repository at `path`.
@@ -546,7 +553,7 @@ impl MainLoop {
         let opening = move || Repository::create(&root);
         let repository = self.disk.run("opening the backup directory", opening).await;
         let repository = repository
-            .map_err(BackupRunError::DiskHangs)?
+            .map_err(BackupRunError::DiskHang)?
             .map_err(BackupRunError::Repository)?;
         let state = self.state.clone();
         let runner = BackupRunner {
@@ -554,24 +561,24 @@ impl MainLoop {
             has_hung: locked(&self.hung).contains(path),
             disk: self.disk.clone(),
             now: Timestamp::now,
-            monitor: Arc::new(UntilStopped(self.stop.clone(), NoopMonitor)),
+            monitor: Arc::new(StopSignalMonitor(self.stop.clone(), NoopMonitor)),
             on_event: Arc::new(move |event: BackupRunEvent| state.record_event(&event)),
         };
-        let _turn = tokio::select! {
-            turn = self.writes.lock() => turn,
+        let _guard = tokio::select! {
+            guard = self.write_lock.lock() => guard,
             () = self.stop.wait() => return Err(BackupRunError::Stopped),
         };
-        let run = AssertUnwindSafe(self.stop.or_end(runner.run(settings, keep)));
-        let made = run.catch_unwind().await.unwrap_or(Err(BackupRunError::Bug));
-        match &made {
+        let run = AssertUnwindSafe(self.stop.run_until_stopped(runner.run(settings, keep)));
+        let result = run.catch_unwind().await.unwrap_or(Err(BackupRunError::Bug));
+        match &result {
             Ok(_) => locked(&self.hung).remove(path),
-            Err(BackupRunError::DiskHangs(_)) => locked(&self.hung).insert(path.into()),
+            Err(BackupRunError::DiskHang(_)) => locked(&self.hung).insert(path.into()),
             Err(_) => false,
         };
-        let made = made?;
-        let record = &made.record;
+        let result = result?;
+        let record = &result.record;
         tracing::info!(
-            backup = %made.path.display(),
+            backup = %result.path.display(),
             revision = record.snapshot.revision,
             keys = record.snapshot.total_keys,
             size_bytes = record.snapshot.size_bytes,
@@ -590,11 +597,11 @@ impl MainLoop {
         for warning in space.iter().chain(&record.warnings) {
             tracing::warn!("{warning}");
         }
-        for what in &record.archive_missing {
-            tracing::error!("the control-plane archive is incomplete: {what}");
+        for problem in &record.archive_missing {
+            tracing::error!("the control-plane archive is incomplete: {problem}");
         }
-        for what in record.omissions() {
-            tracing::error!("{what}");
+        for problem in record.omissions() {
+            tracing::error!("{problem}");
         }
         Ok(())
     }

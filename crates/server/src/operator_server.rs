@@ -1,13 +1,13 @@
 //! Runs the operator together with its health and metrics endpoints.
 
 use crate::http::listener;
-use crate::http::secure::{self, SecureListenerConfig};
+use crate::http::secure::{self, MetricsTlsConfig};
 use crate::metrics::operator_metrics::OperatorMetrics;
-use backup::stop::Stop;
+use backup::stop_signal::StopSignal;
 use kube::Client;
+use operator::metrics_state::SharedMetricsState;
 use operator::options::OperatorOptions;
 use operator::run::OperatorError;
-use operator::state::SharedOperatorState;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ pub async fn run(
     client: Client,
     options: OperatorOptions,
     listen: SocketAddr,
-    secure_listener: Option<SecureListenerConfig>,
-    stop: &Stop,
+    secure_listener: Option<MetricsTlsConfig>,
+    stop: &StopSignal,
 ) -> Result<(), OperatorError> {
-    let state = Arc::new(SharedOperatorState::default());
+    let state = Arc::new(SharedMetricsState::default());
     let metrics = Arc::new(OperatorMetrics(state.clone()));
     tokio::spawn(listener::serve(listen, metrics.clone()));
     if let Some(listener) = secure_listener {

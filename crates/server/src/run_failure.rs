@@ -11,7 +11,7 @@ pub(super) struct RunFailure {
     pub(super) problem: String,
     /// Whether to wait for the next scheduled run, because a retry would only add load to the
     /// member.
-    pub(super) waits_for_the_next_run: bool,
+    pub(super) skip_retry: bool,
 }
 
 impl From<BackupRunError> for RunFailure {
@@ -19,7 +19,7 @@ impl From<BackupRunError> for RunFailure {
         RunFailure {
             reason: error.reason(),
             problem: error.to_string(),
-            waits_for_the_next_run: error.should_skip_retry(),
+            skip_retry: error.should_skip_retry(),
         }
     }
 }
@@ -51,6 +51,6 @@ pub(super) fn classify(error: BackupRunError, guessed: bool) -> RunFailure {
     RunFailure {
         reason,
         problem,
-        waits_for_the_next_run: false,
+        skip_retry: false,
     }
 }

@@ -10,28 +10,28 @@ use tokio::task::JoinHandle;
 const RESTART_DELAY: Duration = Duration::from_secs(30);
 
 pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
-    what: &'static str,
+    name: &'static str,
     work: impl FnMut() -> F + Send + 'static,
 ) -> JoinHandle<()> {
-    tokio::spawn(supervise(what, work))
+    tokio::spawn(supervise(name, work))
 }
 
 /// Runs `work` to completion, restarting it after a panic.
 pub(crate) async fn supervise<F: Future<Output = ()>>(
-    what: &'static str,
+    name: &'static str,
     mut work: impl FnMut() -> F,
 ) {
     loop {
-        let once = async {
-            inject_test_panic(what).await;
+        let attempt = async {
+            inject_test_panic(name).await;
             work().await
         };
-        if AssertUnwindSafe(once).catch_unwind().await.is_ok() {
+        if AssertUnwindSafe(attempt).catch_unwind().await.is_ok() {
             return;
         }
         tracing::error!(
             retry_s = RESTART_DELAY.as_secs(),
-            "background task \"{what}\" crashed and will be restarted; backups are not \
+            "background task \"{name}\" crashed and will be restarted; backups are not \
              affected. This is a bug; please report it and include the preceding log lines"
         );
         tokio::time::sleep(RESTART_DELAY).await;
@@ -40,9 +40,9 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
 
 /// Lets a test make every supervised task panic. Has no effect in release builds.
 #[allow(clippy::panic)]
-async fn inject_test_panic(_what: &str) {
+async fn inject_test_panic(_name: &str) {
     #[cfg(debug_assertions)]
     if std::env::var_os("LIFEBOAT_TEST_BUG_BESIDE_BACKUPS").is_some() {
-        panic!("injected test failure in {_what}");
+        panic!("injected test failure in {_name}");
     }
 }

@@ -1,6 +1,6 @@
 //! Defines the errors from reconstructing past state.
 
-use change_log::IndexedSegmentError;
+use change_log::MultiSegmentError;
 use change_log::key_index::KeyIndexError;
 use etcd_file::keyspace::KeyspaceError;
 use jiff::Timestamp;
@@ -18,9 +18,9 @@ pub enum StateViewError {
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
     #[error("cannot use the change log: {0}")]
-    Damaged(#[from] IndexedSegmentError),
+    Damaged(#[from] MultiSegmentError),
     #[error("cannot use the change log: {0}")]
-    Places(#[from] KeyIndexError),
+    KeyIndex(#[from] KeyIndexError),
     #[error(transparent)]
     Backup(#[from] RestoreError),
     #[error("cannot read {path}: {source}")]
@@ -40,12 +40,12 @@ pub enum StateViewError {
     NoBackup { at: Timestamp },
     #[error("no history is available: {} has no verified backup; run `etcd-lifeboat list` for \
          details", .0.display())]
-    Nothing(PathBuf),
+    NoHistory(PathBuf),
     #[error(
-        "no history is available for {wanted}: the oldest backup on this disk was taken at \
+        "no history is available for {requested}: the oldest backup on this disk was taken at \
          {first}. Another node or an off-site destination may have an older backup"
     )]
-    TooEarly { wanted: String, first: Timestamp },
-    #[error("revision {wanted} not found: the most recent revision on this disk is {newest}")]
-    TooNew { wanted: i64, newest: i64 },
+    TooEarly { requested: String, first: Timestamp },
+    #[error("revision {requested} not found: the most recent revision on this disk is {newest}")]
+    TooNew { requested: i64, newest: i64 },
 }

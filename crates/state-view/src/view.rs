@@ -1,13 +1,15 @@
 //! Reads keys and values at a point in time.
 
 use super::error::StateViewError;
-use crate::sources::{KeyScope, RequestedPoint, StateSources, choose_sources, resolve_point};
+use crate::source_selection::{
+    KeyScope, RequestedPoint, StateSources, choose_sources, resolve_point,
+};
 use change_log::key_index::KeyIndex;
 use change_log::{LogHistory, LogRecord, LoggedKeyState, MAX_RECORD_BYTES, covered_until};
 use disk::scratch_file;
 use etcd_file::bolt::BoltFile;
 use etcd_file::keyspace::{
-    KeyState, KeyspaceError, LiveKeys, RecordsByRevision, ReplayOutcome, select,
+    KeyMetadata, KeyspaceError, LiveKeys, RecordsByRevision, WalReplayOutcome, select,
 };
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
@@ -29,7 +31,7 @@ pub struct StateView {
     /// snapshot from another tool.
     pub at: Option<Timestamp>,
     /// The incarnation, unless it is the current one.
-    pub life: Option<IncarnationSpan>,
+    pub incarnation: Option<IncarnationSpan>,
     /// Why this state may be earlier than the requested one.
     pub unrecorded: Option<UnknownStateReason>,
     source: RestoreSource,
@@ -38,7 +40,7 @@ pub struct StateView {
     history: LogHistory<'static>,
     /// See [`StateUncertainty::missing`].
     missing: Vec<String>,
-    places: Option<KeyIndex<'static>>,
+    key_index: Option<KeyIndex<'static>>,
     scratch_dir: PathBuf,
 }
 
@@ -87,39 +89,39 @@ fn dir_entry_names(root: &Path) -> BTreeSet<OsString> {
 /// Changes that the log lacks between two revisions.
 struct MissingChanges {
     /// The affected key prefixes.
-    of: Vec<String>,
+    prefixes: Vec<String>,
     /// Whether the log omits all requested keys.
-    has_nothing: bool,
+    omits_all: bool,
 }
 
 fn find_missing_changes(
     history: &LogHistory<'_>,
     (low, high): (i64, i64),
-    asked: &[Vec<u8>],
+    requested: &[Vec<u8>],
 ) -> MissingChanges {
-    let left_out = history.omitted_prefixes(low, high);
-    let is_left_out = |asked: &Vec<u8>| {
-        let mut left_out = left_out.iter();
-        left_out.any(|prefix| asked.starts_with(prefix.as_bytes()))
+    let omitted = history.omitted_prefixes(low, high);
+    let is_omitted = |requested: &Vec<u8>| {
+        let mut omitted = omitted.iter();
+        omitted.any(|prefix| requested.starts_with(prefix.as_bytes()))
     };
-    let has_nothing = !asked.is_empty() && asked.iter().all(is_left_out);
+    let omits_all = !requested.is_empty() && requested.iter().all(is_omitted);
     if covered_until(history.segments(), low) < high {
         return MissingChanges {
-            of: vec![String::new()],
-            has_nothing,
+            prefixes: vec![String::new()],
+            omits_all,
         };
     }
     // A broad query does not cover prefixes whose old changes are dropped on purpose.
-    let is_asked = |prefix: &str| {
-        asked.iter().any(|asked| {
-            asked.starts_with(prefix.as_bytes())
-                || prefix.as_bytes().starts_with(asked) && !is_ephemeral_prefix(prefix)
+    let is_requested = |prefix: &str| {
+        requested.iter().any(|requested| {
+            requested.starts_with(prefix.as_bytes())
+                || prefix.as_bytes().starts_with(requested) && !is_ephemeral_prefix(prefix)
         })
     };
-    let of = left_out.iter().filter(|prefix| is_asked(prefix));
+    let affected = omitted.iter().filter(|prefix| is_requested(prefix));
     MissingChanges {
-        of: of.map(ToString::to_string).collect(),
-        has_nothing,
+        prefixes: affected.map(ToString::to_string).collect(),
+        omits_all,
     }
 }
 
@@ -147,59 +149,59 @@ impl From<LoggedKeyState> for LogLookup {
 }
 
 impl StateView {
-    /// Opens the backup and the log segments that hold the state at `when`.
+    /// Opens the backup and the log segments that hold the state at `requested`.
     pub fn open(
         repository: &Repository,
-        when: RequestedPoint,
-        about: KeyScope<'_>,
+        requested: RequestedPoint,
+        scope: KeyScope<'_>,
     ) -> Result<Self, StateViewError> {
         for _ in 1..MAX_OPEN_ATTEMPTS {
             let listed = dir_entry_names(repository.root());
-            match Self::open_once(repository, when, about) {
+            match Self::open_once(repository, requested, scope) {
                 // Retention may have removed a backup before it was read.
                 Err(_) if dir_entry_names(repository.root()) != listed => {}
                 opened => return opened,
             }
         }
-        Self::open_once(repository, when, about)
+        Self::open_once(repository, requested, scope)
     }
 
     fn open_once(
         repository: &Repository,
-        when: RequestedPoint,
-        about: KeyScope<'_>,
+        requested: RequestedPoint,
+        scope: KeyScope<'_>,
     ) -> Result<Self, StateViewError> {
         let timeline = Timeline::load(repository, &repository.entries()?)?;
-        let (moment, unrecorded) = resolve_point(&timeline, when, about, repository.root())?;
-        let sources = choose_sources(&timeline, &moment, about);
+        let (point, unrecorded) = resolve_point(&timeline, requested, scope, repository.root())?;
+        let sources = choose_sources(&timeline, &point, scope);
         let StateSources { backup, segments } =
-            sources.ok_or(StateViewError::NoBackup { at: moment.at })?;
+            sources.ok_or(StateViewError::NoBackup { at: point.at })?;
         let history = timeline.load_history(&segments);
-        let (mut revision, mut at) = (moment.revision, moment.at);
+        let (mut revision, mut at) = (point.revision, point.at);
         let range = backup.revision_range(revision);
-        let mut missing = find_missing_changes(&history, range, &about.prefixes());
-        if backup.revision < revision && missing.has_nothing {
+        let mut missing = find_missing_changes(&history, range, &scope.prefixes());
+        if backup.revision < revision && missing.omits_all {
             // The backup has the last known state.
             (revision, at) = (backup.revision, backup.at);
-            missing.of.clear();
+            missing.prefixes.clear();
         }
         // The key index covers only one incarnation.
-        let places = timeline.log.key_index();
-        let logged = timeline.incarnation_chunks(moment.life);
-        let places = places.filter(|places| {
+        let key_index = timeline.log.key_index();
+        let logged = timeline.incarnation_chunks(point.incarnation);
+        let key_index = key_index.filter(|key_index| {
             let mut names = logged.iter().flatten();
-            names.any(|name| name.life == places.life())
+            names.any(|name| name.incarnation == key_index.incarnation())
         });
         Ok(StateView {
             revision,
             at: Some(at),
-            life: timeline.previous_incarnation(&moment),
+            incarnation: timeline.previous_incarnation(&point),
             unrecorded,
             source: RestoreSource::open(&backup.path)?,
             backup_revision: backup.revision,
             history,
-            missing: missing.of,
-            places,
+            missing: missing.prefixes,
+            key_index,
             scratch_dir: repository.root().into(),
         })
     }
@@ -212,13 +214,13 @@ impl StateView {
         Ok(StateView {
             revision,
             at: record.map(taken_at),
-            life: None,
+            incarnation: None,
             unrecorded: None,
             backup_revision: revision,
             source,
             history: LogHistory::new(Vec::new()),
             missing: Vec::new(),
-            places: None,
+            key_index: None,
             scratch_dir: scratch_file::dir(),
         })
     }
@@ -243,7 +245,7 @@ impl StateView {
         &self,
         prefixes: &[Vec<u8>],
         is_wanted: &dyn Fn(&[u8]) -> bool,
-        each: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
     ) -> Result<StateUncertainty, StateViewError> {
         let database = self.source.data();
         let scratch = || scratch_file::create_with_fallback_dir(&self.scratch_dir);
@@ -251,22 +253,22 @@ impl StateView {
             let has_prefix = prefixes.iter().any(|prefix| key.starts_with(prefix));
             has_prefix && is_wanted(key)
         };
-        let go_on = &mut |_| ControlFlow::Continue(());
+        let progress = &mut |_| ControlFlow::Continue(());
         let keys =
-            select(&database, &is_selected, &scratch, go_on).map_err(self.snapshot_error())?;
+            select(&database, &is_selected, &scratch, progress).map_err(self.snapshot_error())?;
         let bolt =
             BoltFile::open(&database).map_err(|error| self.snapshot_error()(error.into()))?;
         let records = RecordsByRevision::new(&bolt, MAX_RECORD_BYTES as u64);
-        let nothing = ReplayOutcome::default();
+        let nothing = WalReplayOutcome::default();
         let mut merge = KeyMerger {
             keys: LiveKeys::new(&keys, &nothing),
             next: None,
             records: records.map_err(self.snapshot_error())?,
             revision: self.revision,
             is_exact: self.revision == self.backup_revision,
-            unsure: StateUncertainty::default(),
-            each,
-            is_ended: false,
+            uncertainty: StateUncertainty::default(),
+            visit,
+            is_stopped: false,
         };
         merge.advance().map_err(self.snapshot_error())?;
         let mut problem = None;
@@ -289,52 +291,55 @@ impl StateView {
             return Err(self.snapshot_error()(problem));
         }
         merge.finish().map_err(self.snapshot_error())?;
-        merge.unsure.missing.clone_from(&self.missing);
-        Ok(merge.unsure)
+        merge.uncertainty.missing.clone_from(&self.missing);
+        Ok(merge.uncertainty)
     }
 
     /// Visits one key, without scanning the backup if the key index has its location.
     pub fn visit_key(
         &self,
         key: &[u8],
-        each: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
     ) -> Result<StateUncertainty, StateViewError> {
         let state = self.history.state(key, self.revision)?;
         let is_unchanged = state == LoggedKeyState::NotChanged && self.missing.is_empty();
         match state.into() {
             LogLookup::Put(stored) => {
-                let _ = emit_record(&stored, each);
+                let _ = emit_record(&stored, visit);
                 return Ok(StateUncertainty::default());
             }
             LogLookup::Absent => return Ok(StateUncertainty::default()),
             LogLookup::AskBackup => {}
         }
         // The key index records only the last change to each key.
-        let places = self.places.as_ref();
-        let places =
-            places.filter(|one| one.up_to().main() >= self.revision.max(self.backup_revision));
-        let place = match places {
-            Some(places) => places.get(key)?.filter(|place| !place.is_deletion),
-            None => return self.for_each_key(&[key.to_vec()], &|one| one == key, each),
+        let key_index = self.key_index.as_ref();
+        let key_index = key_index
+            .filter(|other| other.up_to().main() >= self.revision.max(self.backup_revision));
+        let location = match key_index {
+            Some(key_index) => key_index.get(key)?.filter(|location| !location.is_deletion),
+            None => return self.for_each_key(&[key.to_vec()], &|other| other == key, visit),
         };
-        let place = place.map(|place| place.revision);
-        match place.filter(|place| place.main <= self.revision.min(self.backup_revision)) {
-            Some(place) => {
-                if let Some(stored) = self.record_at(place)?.filter(|stored| has_key(stored, key)) {
-                    let _ = emit_record(&stored, each);
-                    let mut unsure = StateUncertainty::default();
+        let location = location.map(|location| location.revision);
+        match location.filter(|location| location.main <= self.revision.min(self.backup_revision)) {
+            Some(location) => {
+                if let Some(stored) = self
+                    .record_at(location)?
+                    .filter(|stored| has_key(stored, key))
+                {
+                    let _ = emit_record(&stored, visit);
+                    let mut uncertainty = StateUncertainty::default();
                     // Only a later backup rules out a deletion that is missing from the log.
                     if self.backup_revision < self.revision {
-                        unsure.missing.clone_from(&self.missing);
+                        uncertainty.missing.clone_from(&self.missing);
                     }
-                    return Ok(unsure);
+                    return Ok(uncertainty);
                 }
                 // Another key has the same hash.
             }
             None if is_unchanged => return Ok(StateUncertainty::default()),
             None => {}
         }
-        self.for_each_key(&[key.to_vec()], &|one| one == key, each)
+        self.for_each_key(&[key.to_vec()], &|other| other == key, visit)
     }
 
     fn record_at(&self, revision: Revision) -> Result<Option<Vec<u8>>, StateViewError> {
@@ -352,17 +357,17 @@ fn has_key(stored: &[u8], key: &[u8]) -> bool {
     LogRecord::parse(at_start, false, stored).is_some_and(|record| record.key == key)
 }
 
-/// Decodes a stored etcd record and passes it to `each`.
+/// Decodes a stored etcd record and passes it to `visit`.
 fn emit_record(
     stored: &[u8],
-    each: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let at_start = Revision { main: 0, sub: 0 };
     let Some(record) = LogRecord::parse(at_start, false, stored) else {
         return ControlFlow::Continue(());
     };
     let content = record.key_value();
-    each(PastKeyValue {
+    visit(PastKeyValue {
         key: record.key,
         revision: content.mod_revision,
         value: record.value().unwrap_or_default(),
@@ -375,14 +380,14 @@ fn emit_record(
 struct KeyMerger<'m, 'b, 'f> {
     keys: LiveKeys<'m>,
     /// The next key in the backup.
-    next: Option<KeyState>,
+    next: Option<KeyMetadata>,
     records: RecordsByRevision<'b, 'f>,
     revision: i64,
     /// Whether the backup is at exactly the requested revision.
     is_exact: bool,
-    unsure: StateUncertainty,
-    each: &'m mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
-    is_ended: bool,
+    uncertainty: StateUncertainty,
+    visit: &'m mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
+    is_stopped: bool,
 }
 
 impl KeyMerger<'_, '_, '_> {
@@ -408,10 +413,10 @@ impl KeyMerger<'_, '_, '_> {
         match state {
             LogLookup::AskBackup if is_in_backup => self.emit_next()?,
             LogLookup::AskBackup if self.is_exact => {}
-            LogLookup::AskBackup => self.unsure.add(key),
+            LogLookup::AskBackup => self.uncertainty.add(key),
             LogLookup::Put(stored) => {
-                if emit_record(&stored, self.each).is_break() {
-                    self.is_ended = true;
+                if emit_record(&stored, self.visit).is_break() {
+                    self.is_stopped = true;
                 }
                 if is_in_backup {
                     self.advance()?;
@@ -420,7 +425,7 @@ impl KeyMerger<'_, '_, '_> {
             LogLookup::Absent if is_in_backup => self.advance()?,
             LogLookup::Absent => {}
         }
-        Ok(if self.is_ended {
+        Ok(if self.is_stopped {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
@@ -430,7 +435,7 @@ impl KeyMerger<'_, '_, '_> {
     /// Emits the backup's next key, unless it changed after the requested revision.
     fn emit_next(&mut self) -> Result<(), KeyspaceError> {
         if let Some(next) = self.next.take()
-            && !self.is_ended
+            && !self.is_stopped
         {
             let stored = if next.mod_revision.main <= self.revision {
                 self.records.get(next.mod_revision)?
@@ -438,8 +443,8 @@ impl KeyMerger<'_, '_, '_> {
                 None
             };
             match stored {
-                Some(stored) => self.is_ended = emit_record(&stored, self.each).is_break(),
-                None if next.create_revision <= self.revision => self.unsure.add(&next.key),
+                Some(stored) => self.is_stopped = emit_record(&stored, self.visit).is_break(),
+                None if next.create_revision <= self.revision => self.uncertainty.add(&next.key),
                 // The key was created later.
                 None => {}
             }
@@ -448,7 +453,7 @@ impl KeyMerger<'_, '_, '_> {
     }
 
     fn finish(&mut self) -> Result<(), KeyspaceError> {
-        while self.next.is_some() && !self.is_ended {
+        while self.next.is_some() && !self.is_stopped {
             self.emit_next()?;
         }
         Ok(())

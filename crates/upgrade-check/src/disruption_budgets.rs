@@ -1,9 +1,9 @@
 //! Finds PodDisruptionBudgets that keep a node from being drained.
 
-use crate::finding::{Certainty, DISRUPTION_BUDGETS, FailurePhase, UpgradeFinding};
+use crate::finding::{DISRUPTION_BUDGETS, FindingCertainty, UpgradeFailurePhase, UpgradeFinding};
+use crate::label_selector::selects;
 use crate::observed_object::{ObservedObject, truncate_name};
-use crate::selector::selects;
-use crate::upgrade::{Distribution, Upgrade};
+use crate::upgrade_path::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ struct BlockedStatus {
     since: Option<Timestamp>,
     /// Whether it allows none even when all pods are healthy.
     is_permanent: bool,
-    is_of_operator: bool,
+    by_operator: bool,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ struct Workload {
 
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
-    all: Vec<Budget>,
+    budgets: Vec<Budget>,
     /// By namespace.
     workloads: BTreeMap<String, Vec<Workload>>,
     labels_bytes: usize,
@@ -59,20 +59,20 @@ pub(crate) struct Budgets {
 }
 
 impl Budgets {
-    pub(crate) fn wants(seen: &ObservedObject<'_>) -> bool {
-        let wanted = [
+    pub(crate) fn wants(object: &ObservedObject<'_>) -> bool {
+        let resources = [
             "poddisruptionbudgets",
             "daemonsets",
             "deployments",
             "statefulsets",
         ];
-        wanted.contains(&seen.resource)
+        resources.contains(&object.resource)
     }
 
-    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
-        match seen.resource {
-            "poddisruptionbudgets" => self.observe_budget(seen),
-            "daemonsets" | "deployments" | "statefulsets" => self.observe_workload(seen),
+    pub(crate) fn observe(&mut self, object: &ObservedObject<'_>) {
+        match object.resource {
+            "poddisruptionbudgets" => self.observe_budget(object),
+            "daemonsets" | "deployments" | "statefulsets" => self.observe_workload(object),
             _ => {}
         }
     }
@@ -80,45 +80,48 @@ impl Budgets {
     /// Returns whether objects were skipped to limit memory use.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.labels_bytes.max(self.selectors_bytes) > MAX_LABELS_BYTES
-            || self.all.len() >= MAX_BUDGETS
+            || self.budgets.len() >= MAX_BUDGETS
     }
 
-    fn observe_budget(&mut self, seen: &ObservedObject<'_>) {
-        let selector = seen.at("/spec/selector").cloned().unwrap_or_default();
-        if self.all.len() >= MAX_BUDGETS || !reserve_bytes(&mut self.selectors_bytes, &selector) {
+    fn observe_budget(&mut self, object: &ObservedObject<'_>) {
+        let selector = object.at("/spec/selector").cloned().unwrap_or_default();
+        if self.budgets.len() >= MAX_BUDGETS || !reserve_bytes(&mut self.selectors_bytes, &selector)
+        {
             return;
         }
-        self.all.push(Budget {
-            namespace: seen.namespace.unwrap_or_default().into(),
-            name: truncate_name(seen.name),
+        self.budgets.push(Budget {
+            namespace: object.namespace.unwrap_or_default().into(),
+            name: truncate_name(object.name),
             selector,
-            blocked: BlockedStatus::from_budget(seen),
+            blocked: BlockedStatus::from_budget(object),
         });
     }
 
-    fn observe_workload(&mut self, seen: &ObservedObject<'_>) {
-        let labels = seen.at("/spec/template/metadata/labels");
+    fn observe_workload(&mut self, object: &ObservedObject<'_>) {
+        let labels = object.at("/spec/template/metadata/labels");
         let labels = labels.cloned().unwrap_or_default();
-        let is_off = seen.at("/spec/replicas").and_then(Value::as_u64) == Some(0);
-        if is_off || !reserve_bytes(&mut self.labels_bytes, &labels) {
+        let is_scaled_down = object.at("/spec/replicas").and_then(Value::as_u64) == Some(0);
+        if is_scaled_down || !reserve_bytes(&mut self.labels_bytes, &labels) {
             return;
         }
-        let kind = seen.resource.trim_end_matches('s');
-        let namespace = seen.namespace.unwrap_or_default();
+        let kind = object.resource.trim_end_matches('s');
+        let namespace = object.namespace.unwrap_or_default();
         self.workloads
             .entry(namespace.into())
             .or_default()
             .push(Workload {
-                name: format!("{kind}/{}", truncate_name(seen.name)),
+                name: format!("{kind}/{}", truncate_name(object.name)),
                 labels,
                 is_daemon_set: kind == "daemonset",
             });
     }
 
     fn selected(&self, budget: &Budget) -> impl Iterator<Item = &Workload> {
-        let own = self.workloads.get(&budget.namespace).into_iter().flatten();
+        let workloads = self.workloads.get(&budget.namespace).into_iter().flatten();
         // A budget without a selector matches no pods.
-        own.filter(|one| !budget.selector.is_null() && selects(&budget.selector, Some(&one.labels)))
+        workloads.filter(|workload| {
+            !budget.selector.is_null() && selects(&budget.selector, Some(&workload.labels))
+        })
     }
 
     pub(crate) fn findings(
@@ -133,21 +136,21 @@ impl Budgets {
             return;
         }
         let mut budgets_of: BTreeMap<(&str, &str), Vec<&Budget>> = BTreeMap::new();
-        for budget in &self.all {
-            let mut is_of_nodes = false;
+        for budget in &self.budgets {
+            let mut has_daemon_set = false;
             for workload in self.selected(budget) {
-                is_of_nodes |= workload.is_daemon_set;
+                has_daemon_set |= workload.is_daemon_set;
                 if !workload.is_daemon_set {
                     let key = (budget.namespace.as_str(), workload.name.as_str());
                     budgets_of.entry(key).or_default().push(budget);
                 }
             }
-            if let Some(blocked) = budget.blocked.as_ref().filter(|_| !is_of_nodes) {
+            if let Some(blocked) = budget.blocked.as_ref().filter(|_| !has_daemon_set) {
                 out.extend(budget.finding(blocked, upgrade, at));
             }
         }
-        let several = budgets_of.iter().filter(|(_, budgets)| budgets.len() > 1);
-        out.extend(several.map(|((namespace, workload), budgets)| {
+        let overlapping = budgets_of.iter().filter(|(_, budgets)| budgets.len() > 1);
+        out.extend(overlapping.map(|((namespace, workload), budgets)| {
             overlapping_budgets_finding(namespace, workload, budgets, upgrade)
         }));
     }
@@ -160,29 +163,29 @@ fn reserve_bytes(used_bytes: &mut usize, labels: &Value) -> bool {
 }
 
 impl BlockedStatus {
-    fn from_budget(seen: &ObservedObject<'_>) -> Option<Self> {
-        let pods = number(seen, "/status/expectedPods");
-        let healthy = number(seen, "/status/currentHealthy");
+    fn from_budget(object: &ObservedObject<'_>) -> Option<Self> {
+        let pods = number(object, "/status/expectedPods");
+        let healthy = number(object, "/status/currentHealthy");
         let evicts_unhealthy =
-            seen.text("/spec/unhealthyPodEvictionPolicy") == Some("AlwaysAllow") && healthy == 0;
-        let mut conditions = seen.list("/status/conditions").iter();
-        let condition = conditions.find(|one| one["type"] == "DisruptionAllowed");
+            object.text("/spec/unhealthyPodEvictionPolicy") == Some("AlwaysAllow") && healthy == 0;
+        let mut conditions = object.list("/status/conditions").iter();
+        let condition = conditions.find(|entry| entry["type"] == "DisruptionAllowed");
         // The pods' controller has no replica count, so the status is unreliable.
-        let is_unsure = condition.is_some_and(|one| one["reason"] == "SyncFailed");
-        if seen.at("/status/disruptionsAllowed").is_none()
-            || number(seen, "/status/disruptionsAllowed") > 0
+        let is_unreliable = condition.is_some_and(|entry| entry["reason"] == "SyncFailed");
+        if object.at("/status/disruptionsAllowed").is_none()
+            || number(object, "/status/disruptionsAllowed") > 0
             || pods == 0
             || evicts_unhealthy
-            || is_unsure
+            || is_unreliable
         {
             return None;
         }
-        let since = condition.and_then(|one| one["lastTransitionTime"].as_str());
+        let since = condition.and_then(|entry| entry["lastTransitionTime"].as_str());
         Some(BlockedStatus {
             pods,
             since: since.and_then(|since| since.parse().ok()),
-            is_permanent: number(seen, "/status/desiredHealthy") >= pods,
-            is_of_operator: is_operator_managed(seen),
+            is_permanent: number(object, "/status/desiredHealthy") >= pods,
+            by_operator: is_operator_managed(object),
         })
     }
 }
@@ -190,16 +193,16 @@ impl BlockedStatus {
 /// Returns whether an operator manages the budget and lifts it when eviction is safe. Longhorn's
 /// budgets have no owner, so they are recognized by their selector (longhorn/longhorn-manager:
 /// `controller/instance_manager_controller.go`).
-fn is_operator_managed(seen: &ObservedObject<'_>) -> bool {
+fn is_operator_managed(object: &ObservedObject<'_>) -> bool {
     const LONGHORN: &str = "longhorn.io/";
-    let owners = seen.list("/metadata/ownerReferences");
-    let labels = seen.at("/spec/selector/matchLabels");
+    let owners = object.list("/metadata/ownerReferences");
+    let labels = object.at("/spec/selector/matchLabels");
     let mut labels = labels.and_then(Value::as_object).into_iter().flatten();
-    let mut expressions = seen.list("/spec/selector/matchExpressions").iter();
+    let mut expressions = object.list("/spec/selector/matchExpressions").iter();
     owners.iter().any(|owner| owner["controller"] == true)
         || labels.any(|(key, _)| key.starts_with(LONGHORN))
-        || expressions.any(|one| {
-            one["key"]
+        || expressions.any(|expression| {
+            expression["key"]
                 .as_str()
                 .is_some_and(|key| key.starts_with(LONGHORN))
         })
@@ -213,13 +216,13 @@ fn overlapping_budgets_finding(
     budgets: &[&Budget],
     upgrade: &Upgrade,
 ) -> UpgradeFinding {
-    let names: Vec<_> = budgets.iter().map(|one| one.name.as_str()).collect();
+    let names: Vec<_> = budgets.iter().map(|budget| budget.name.as_str()).collect();
     UpgradeFinding {
         check: DISRUPTION_BUDGETS.into(),
         subject: format!("{namespace}/{workload}"),
         blocks: drains_nodes(upgrade),
-        breaks: FailurePhase::During,
-        certainty: Certainty::Certain,
+        breaks: UpgradeFailurePhase::During,
+        certainty: FindingCertainty::Certain,
         problem: format!(
             "Pods belonging to {workload} in namespace {namespace} match multiple \
              PodDisruptionBudgets: {}. The eviction API does not support this, so `kubectl \
@@ -258,11 +261,11 @@ impl Budget {
             pods,
             since,
             is_permanent,
-            is_of_operator,
+            by_operator,
         } = blocked;
         let lasted = since.map(|since| at.duration_since(since));
         let lasts =
-            |least: SignedDuration| *is_permanent || lasted.is_some_and(|lasted| lasted >= least);
+            |min: SignedDuration| *is_permanent || lasted.is_some_and(|lasted| lasted >= min);
         if !lasts(MIN_BLOCKED_DURATION) {
             return None;
         }
@@ -278,7 +281,7 @@ impl Budget {
         };
         let kubectl = |program| ShellCommand::new(program).arg(name).option("-n", namespace);
         let describe = kubectl("kubectl describe pdb");
-        let (then, advice, command) = match (is_of_operator, is_permanent) {
+        let (effect, advice, command) = match (by_operator, is_permanent) {
             (true, _) => (
                 "`kubectl drain` will wait until the operator that manages this budget \
                  allows the eviction",
@@ -303,20 +306,20 @@ impl Budget {
                 describe,
             ),
         };
-        let is_certain = !is_of_operator && lasts(CERTAINLY_BLOCKED_AFTER);
+        let is_certain = !by_operator && lasts(CERTAINLY_BLOCKED_AFTER);
         Some(UpgradeFinding {
             check: DISRUPTION_BUDGETS.into(),
             subject: format!("{namespace}/{name}"),
             blocks: drains_nodes(upgrade) && is_certain,
-            breaks: FailurePhase::During,
+            breaks: UpgradeFailurePhase::During,
             certainty: if is_certain {
-                Certainty::Certain
+                FindingCertainty::Certain
             } else {
-                Certainty::Possible
+                FindingCertainty::Possible
             },
             problem: format!(
                 "PodDisruptionBudget {namespace}/{name} blocks all evictions because \
-                 {reason}. {then}."
+                 {reason}. {effect}."
             ),
             advice: advice.into(),
             commands: vec![command.into()],
@@ -324,6 +327,6 @@ impl Budget {
     }
 }
 
-fn number(seen: &ObservedObject<'_>, path: &str) -> u64 {
-    seen.at(path).and_then(Value::as_u64).unwrap_or_default()
+fn number(object: &ObservedObject<'_>, path: &str) -> u64 {
+    object.at(path).and_then(Value::as_u64).unwrap_or_default()
 }

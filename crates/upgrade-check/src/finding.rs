@@ -8,7 +8,7 @@ use std::fmt::{Display, Formatter};
 /// When a problem takes effect, relative to the upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum FailurePhase {
+pub enum UpgradeFailurePhase {
     /// Already broken, or about to break even without an upgrade.
     Before,
     During,
@@ -20,7 +20,7 @@ pub enum FailurePhase {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Certainty {
+pub enum FindingCertainty {
     Certain,
     Likely,
     Possible,
@@ -38,8 +38,8 @@ pub struct UpgradeFinding {
     pub subject: String,
     /// Whether the upgrade would fail, or break something that works.
     pub blocks: bool,
-    pub breaks: FailurePhase,
-    pub certainty: Certainty,
+    pub breaks: UpgradeFailurePhase,
+    pub certainty: FindingCertainty,
     /// What breaks, and why.
     pub problem: String,
     pub advice: String,
@@ -106,10 +106,10 @@ pub(crate) const OLD_CLIENTS: &str = "old-clients";
 
 /// Sorts blocking findings first, then by `ORDER`. Checks from a later version come last.
 pub(crate) fn sort_findings(findings: &mut [UpgradeFinding]) {
-    let place = |one: &UpgradeFinding| ORDER.iter().position(|check| *check == one.check);
-    findings.sort_by_cached_key(|one| {
-        let place = place(one).unwrap_or(ORDER.len());
-        (!one.blocks, place, one.subject.clone())
+    let rank = |finding: &UpgradeFinding| ORDER.iter().position(|check| *check == finding.check);
+    findings.sort_by_cached_key(|finding| {
+        let rank = rank(finding).unwrap_or(ORDER.len());
+        (!finding.blocks, rank, finding.subject.clone())
     });
 }
 
@@ -132,17 +132,17 @@ impl NameSample {
 
     /// Collects the entries that began at least `time` before `at`.
     pub(crate) fn older_than(
-        all: &[(Timestamp, String)],
+        entries: &[(Timestamp, String)],
         at: Timestamp,
         time: SignedDuration,
     ) -> Self {
-        let mut few = NameSample::default();
-        for (since, name) in all {
+        let mut sample = NameSample::default();
+        for (since, name) in entries {
             if at.duration_since(*since) >= time {
-                few.add(name);
+                sample.add(name);
             }
         }
-        few
+        sample
     }
 
     pub(crate) fn names(&self) -> &[String] {
@@ -175,7 +175,7 @@ mod tests {
         let finding: UpgradeFinding = serde_json::from_str(text).unwrap();
         assert_eq!(
             (finding.breaks, finding.certainty),
-            (FailurePhase::Unknown, Certainty::Unknown)
+            (UpgradeFailurePhase::Unknown, FindingCertainty::Unknown)
         );
     }
 }

@@ -3,27 +3,28 @@
 //! A healthy cluster has no findings. An uncertain problem is marked as such or not reported. The
 //! checks keep only counts and a few names, so memory use does not grow with the cluster.
 //!
-//! - `check`: streams the objects through the checks.
-//! - `etcd`, `flags`, `storage_versions`, `legacy_crds`, `webhooks`, `policies`, `nodes`,
-//!   `disruption_budgets`, `volumes`, `certificates`, `removed_api_clients`: the checks, by topic.
-//! - `releases`: what each Kubernetes and etcd release removes.
-//! - `version`, `upgrade`: the current and target versions.
+//! - `checker`: streams the objects through the checks.
+//! - `etcd_blockers`, `removed_flags`, `storage_versions`, `legacy_openshift_crds`,
+//!   `unavailable_webhooks`, `admission_policies`, `node_blockers`, `disruption_budgets`,
+//!   `volume_risks`, `expiring_certificates`, `removed_api_clients`: the checks, by topic.
+//! - `release_removals`: what each Kubernetes and etcd release removes.
+//! - `version`, `upgrade_path`: the current and target versions.
 //! - `finding`, `report`: the results.
 
-mod certificates;
-mod check;
-mod etcd;
+mod admission_policies;
+mod checker;
+mod etcd_blockers;
+mod expiring_certificates;
 mod finding;
-mod flags;
-mod legacy_crds;
-mod nodes;
-mod policies;
-mod releases;
-mod selector;
-mod upgrade;
+mod label_selector;
+mod legacy_openshift_crds;
+mod node_blockers;
+mod release_removals;
+mod removed_flags;
+mod unavailable_webhooks;
+mod upgrade_path;
 mod version;
-mod volumes;
-mod webhooks;
+mod volume_risks;
 
 mod disruption_budgets;
 mod observed_object;
@@ -34,9 +35,11 @@ mod storage_versions;
 #[cfg(test)]
 mod tests;
 
-pub use check::{UpgradeCheckInput, UpgradeChecker, UpgradeSurvey};
-pub use etcd::{EtcdMemberSummary, EtcdUpgradeState};
-pub use finding::{BOOTSTRAP_TOKEN, Certainty, DISRUPTION_BUDGETS, FailurePhase, UpgradeFinding};
+pub use checker::{UpgradeCheckFirstPass, UpgradeCheckInput, UpgradeChecker};
+pub use etcd_blockers::{EtcdCheckInput, EtcdMemberSummary};
+pub use finding::{
+    BOOTSTRAP_TOKEN, DISRUPTION_BUDGETS, FindingCertainty, UpgradeFailurePhase, UpgradeFinding,
+};
 pub use observed_object::ObservedObject;
 pub use report::{UpgradeReport, merge_reports};
-pub use version::{KubernetesVersion, VersionError};
+pub use version::{KubernetesVersion, KubernetesVersionError};

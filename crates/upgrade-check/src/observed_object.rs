@@ -12,7 +12,7 @@ pub struct ObservedObject<'s> {
     pub api_version: &'s str,
     pub kind: &'s str,
     /// `None` unless a check asked for the decoded object.
-    pub object: Option<&'s Value>,
+    pub decoded: Option<&'s Value>,
 }
 
 impl ObservedObject<'_> {
@@ -26,7 +26,7 @@ impl ObservedObject<'_> {
 
     /// Returns the value at a JSON pointer, such as `/spec/rules`.
     pub(crate) fn at(&self, path: &str) -> Option<&Value> {
-        self.object?.pointer(path)
+        self.decoded?.pointer(path)
     }
 
     pub(crate) fn text(&self, path: &str) -> Option<&str> {
@@ -34,7 +34,7 @@ impl ObservedObject<'_> {
     }
 
     pub(crate) fn list(&self, path: &str) -> &[Value] {
-        array_at(self.object, path)
+        array_at(self.decoded, path)
     }
 }
 

@@ -2,10 +2,12 @@
 //! trace, and an object records at most ten updating managers (kubernetes/apimachinery:
 //! `pkg/util/managedfields/internal/capmanagers.go`).
 
-use crate::finding::{Certainty, FailurePhase, NameSample, OLD_CLIENTS, UpgradeFinding};
+use crate::finding::{
+    FindingCertainty, NameSample, OLD_CLIENTS, UpgradeFailurePhase, UpgradeFinding,
+};
 use crate::observed_object::{ObservedObject, truncate_name};
-use crate::releases::releases;
-use crate::upgrade::Upgrade;
+use crate::release_removals::releases;
+use crate::upgrade_path::Upgrade;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
@@ -27,21 +29,23 @@ struct Writer {
 pub(crate) struct Writers(BTreeMap<(String, String), Writer>);
 
 /// Returns whether the upgrade removes a version of this object's kind.
-pub(crate) fn wants(seen: &ObservedObject<'_>, upgrade: &Upgrade) -> bool {
-    let (group, _) = seen.api_version.split_once('/').unwrap_or_default();
-    let mut ending = releases().unserved.iter();
-    ending.any(|(name, since)| {
-        let of_kind = name.split_once(' ').filter(|(_, kind)| *kind == seen.kind);
+pub(crate) fn wants(object: &ObservedObject<'_>, upgrade: &Upgrade) -> bool {
+    let (group, _) = object.api_version.split_once('/').unwrap_or_default();
+    let mut unserved = releases().unserved.iter();
+    unserved.any(|(name, since)| {
+        let same_kind = name
+            .split_once(' ')
+            .filter(|(_, kind)| *kind == object.kind);
         upgrade.crosses(*since)
-            && of_kind.is_some_and(|(version, _)| version.split('/').next() == Some(group))
+            && same_kind.is_some_and(|(version, _)| version.split('/').next() == Some(group))
     })
 }
 
 impl Writers {
-    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
-        for entry in seen.list("/metadata/managedFields") {
+    pub(crate) fn observe(&mut self, object: &ObservedObject<'_>) {
+        for entry in object.list("/metadata/managedFields") {
             let text = |name: &str| entry[name].as_str();
-            let (Some(by), Some(version), Some(time)) =
+            let (Some(manager), Some(version), Some(time)) =
                 (text("manager"), text("apiVersion"), text("time"))
             else {
                 continue;
@@ -50,10 +54,10 @@ impl Writers {
                 continue;
             };
             // Cluster components are upgraded with the cluster.
-            if by.starts_with("kube-") || by.starts_with("api-priority-and-fairness") {
+            if manager.starts_with("kube-") || manager.starts_with("api-priority-and-fairness") {
                 continue;
             }
-            let key = (truncate_name(seen.kind), truncate_name(by));
+            let key = (truncate_name(object.kind), truncate_name(manager));
             if self.0.len() >= MAX_WRITERS && !self.0.contains_key(&key) {
                 continue;
             }
@@ -61,12 +65,12 @@ impl Writers {
             let version = truncate_name(version);
             let is_old = releases()
                 .unserved
-                .contains_key(format!("{version} {}", seen.kind).as_str());
+                .contains_key(format!("{version} {}", object.kind).as_str());
             if writer.last.len() < MAX_VERSIONS || writer.last.contains_key(&version) {
                 let last = writer.last.entry(version).or_insert(time);
                 *last = time.max(*last);
             }
-            let name = truncate_name(&seen.full_name());
+            let name = truncate_name(&object.full_name());
             if is_old && writer.latest != name {
                 writer.objects.add(&name);
                 writer.latest = name;
@@ -75,15 +79,16 @@ impl Writers {
     }
 
     pub(crate) fn findings(&self, upgrade: &Upgrade, at: Timestamp, out: &mut Vec<UpgradeFinding>) {
-        for ((kind, by), writer) in &self.0 {
+        for ((kind, manager), writer) in &self.0 {
             // Only the last write counts: a newer API version means that the client was updated.
             let Some((version, last)) = writer.last.iter().max_by_key(|(_, last)| **last) else {
                 continue;
             };
-            let ends = releases()
+            let removed_in = releases()
                 .unserved
                 .get(format!("{version} {kind}").as_str());
-            let Some(ends) = ends.filter(|ends| upgrade.crosses(**ends)) else {
+            let Some(removed_in) = removed_in.filter(|removed_in| upgrade.crosses(**removed_in))
+            else {
                 continue;
             };
             if at.duration_since(*last) > RECENT {
@@ -91,14 +96,14 @@ impl Writers {
             }
             out.push(UpgradeFinding {
                 check: OLD_CLIENTS.into(),
-                subject: format!("{by} {kind}"),
+                subject: format!("{manager} {kind}"),
                 blocks: false,
-                breaks: FailurePhase::After,
-                certainty: Certainty::Likely,
+                breaks: UpgradeFailurePhase::After,
+                certainty: FindingCertainty::Likely,
                 problem: format!(
-                    "Client {by} uses the deprecated {version} API to write {kind} objects \
+                    "Client {manager} uses the deprecated {version} API to write {kind} objects \
                      (last write: {}). Affected objects: {}. This API version is removed in \
-                     Kubernetes 1.{ends}, so the client's requests will fail.",
+                     Kubernetes 1.{removed_in}, so the client's requests will fail.",
                     last.strftime("%Y-%m-%d"),
                     writer.objects,
                 ),

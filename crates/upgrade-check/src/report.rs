@@ -43,31 +43,32 @@ impl UpgradeReport {
 
     #[must_use]
     pub fn blocking_count(&self) -> usize {
-        self.findings.iter().filter(|one| one.blocks).count()
+        self.findings.iter().filter(|other| other.blocks).count()
     }
 }
 
-/// Merges the reports of several nodes, as each has its own files and member. `answers` must start
+/// Merges the reports of several nodes, as each has its own files and member. `reports` must start
 /// with the latest. Returns `None` if it is empty.
 #[must_use]
-pub fn merge_reports(answers: Vec<UpgradeReport>) -> Option<UpgradeReport> {
-    let mut answers = answers.into_iter();
-    let mut all = answers.next()?;
-    for answer in answers {
-        all.nodes.extend(answer.nodes);
-        for finding in answer.findings {
-            let is_same =
-                |one: &UpgradeFinding| one.check == finding.check && one.subject == finding.subject;
-            if !all.findings.iter().any(is_same) {
-                all.findings.push(finding);
+pub fn merge_reports(reports: Vec<UpgradeReport>) -> Option<UpgradeReport> {
+    let mut reports = reports.into_iter();
+    let mut merged = reports.next()?;
+    for report in reports {
+        merged.nodes.extend(report.nodes);
+        for finding in report.findings {
+            let is_same = |other: &UpgradeFinding| {
+                other.check == finding.check && other.subject == finding.subject
+            };
+            if !merged.findings.iter().any(is_same) {
+                merged.findings.push(finding);
             }
         }
-        for reason in answer.not_checked {
-            if !all.not_checked.contains(&reason) {
-                all.not_checked.push(reason);
+        for reason in report.not_checked {
+            if !merged.not_checked.contains(&reason) {
+                merged.not_checked.push(reason);
             }
         }
     }
-    sort_findings(&mut all.findings);
-    Some(all)
+    sort_findings(&mut merged.findings);
+    Some(merged)
 }

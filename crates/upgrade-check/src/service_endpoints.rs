@@ -34,12 +34,12 @@ impl Backends {
     }
 
     /// Returns whether an object may concern a tracked Service.
-    pub(crate) fn wants(&self, seen: &ObservedObject<'_>) -> bool {
-        let Some(namespace) = seen.namespace else {
+    pub(crate) fn wants(&self, object: &ObservedObject<'_>) -> bool {
+        let Some(namespace) = object.namespace else {
             return false;
         };
-        match seen.resource {
-            "specs" => self.0.contains_key(&(namespace.into(), seen.name.into())),
+        match object.resource {
+            "specs" => self.0.contains_key(&(namespace.into(), object.name.into())),
             // Only a label names the Service, so take every slice in its namespace.
             "endpointslices" => {
                 let first = (namespace.to_string(), String::new());
@@ -52,33 +52,35 @@ impl Backends {
         }
     }
 
-    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
-        let name = match seen.resource {
-            "specs" => Some(seen.name),
-            "endpointslices" => seen.text("/metadata/labels/kubernetes.io~1service-name"),
+    pub(crate) fn observe(&mut self, object: &ObservedObject<'_>) {
+        let name = match object.resource {
+            "specs" => Some(object.name),
+            "endpointslices" => object.text("/metadata/labels/kubernetes.io~1service-name"),
             _ => None,
         };
-        let (Some(namespace), Some(name)) = (seen.namespace, name) else {
+        let (Some(namespace), Some(name)) = (object.namespace, name) else {
             return;
         };
         let Some(backend) = self.0.get_mut(&(namespace.into(), name.into())) else {
             return;
         };
-        if seen.resource == "specs" {
+        if object.resource == "specs" {
             backend.exists = true;
             // An ExternalName Service has no endpoints to check, so assume that it is ready.
-            backend.is_ready |= seen.text("/spec/type") == Some("ExternalName");
+            backend.is_ready |= object.text("/spec/type") == Some("ExternalName");
         } else {
             let is_ready = |endpoint: &Value| {
                 endpoint.pointer("/conditions/ready") != Some(&Value::Bool(false))
             };
-            backend.is_ready |= array_at(seen.object, "/endpoints").iter().any(is_ready);
+            backend.is_ready |= array_at(object.decoded, "/endpoints").iter().any(is_ready);
         }
     }
 
     /// Returns whether a tracked Service exists but is not ready.
     pub(crate) fn has_problem(&self) -> bool {
-        self.0.values().any(|one| one.exists && !one.is_ready)
+        self.0
+            .values()
+            .any(|backend| backend.exists && !backend.is_ready)
     }
 
     pub(crate) fn state(&self, service: &ServiceRef) -> BackendState {

@@ -4,15 +4,15 @@
 //! custom resource whose version is missing from its CRD (kubernetes/apiextensions-apiserver:
 //! `pkg/apiserver/conversion/converter.go`).
 
-use crate::etcd::etcdctl;
+use crate::etcd_blockers::etcdctl;
 use crate::finding::{
-    CONVERSION_WEBHOOKS, Certainty, FailurePhase, NameSample, OLD_CUSTOM_VERSIONS,
-    UNREADABLE_CUSTOM_RESOURCES, UNREADABLE_OBJECTS, UpgradeFinding,
+    CONVERSION_WEBHOOKS, FindingCertainty, NameSample, OLD_CUSTOM_VERSIONS,
+    UNREADABLE_CUSTOM_RESOURCES, UNREADABLE_OBJECTS, UpgradeFailurePhase, UpgradeFinding,
 };
 use crate::observed_object::{ObservedObject, truncate_name};
-use crate::releases::{UndecodableVersion, releases};
+use crate::release_removals::{UndecodableVersion, releases};
 use crate::service_endpoints::{Backends, ServiceRef, describe_problem};
-use crate::upgrade::{Distribution, Upgrade};
+use crate::upgrade_path::{Distribution, Upgrade};
 use kubernetes_objects::built_in_resources;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -47,27 +47,28 @@ pub(crate) struct StoredVersions {
 }
 
 impl StoredVersions {
-    pub(crate) fn observe_crd(&mut self, seen: &ObservedObject<'_>, backends: &mut Backends) {
+    pub(crate) fn observe_crd(&mut self, object: &ObservedObject<'_>, backends: &mut Backends) {
         let texts = |path: &str| {
-            let all = seen.list(path).iter().filter_map(Value::as_str);
+            let all = object.list(path).iter().filter_map(Value::as_str);
             all.take(MAX_VERSIONS).map(truncate_name).collect()
         };
-        let (Some(group), Some(plural)) =
-            (seen.text("/spec/group"), seen.text("/spec/names/plural"))
-        else {
+        let (Some(group), Some(plural)) = (
+            object.text("/spec/group"),
+            object.text("/spec/names/plural"),
+        ) else {
             return;
         };
         let mut crd = Crd {
-            name: truncate_name(seen.name),
-            is_namespaced: seen.text("/spec/scope") != Some("Cluster"),
+            name: truncate_name(object.name),
+            is_namespaced: object.text("/spec/scope") != Some("Cluster"),
             recorded: texts("/status/storedVersions"),
-            has_converter: seen.text("/spec/conversion/strategy") == Some("Webhook"),
+            has_converter: object.text("/spec/conversion/strategy") == Some("Webhook"),
             converter: ServiceRef::from_json(
-                seen.at("/spec/conversion/webhook/clientConfig/service"),
+                object.at("/spec/conversion/webhook/clientConfig/service"),
             ),
             ..Crd::default()
         };
-        for version in seen.list("/spec/versions").iter().take(MAX_VERSIONS) {
+        for version in object.list("/spec/versions").iter().take(MAX_VERSIONS) {
             let name = truncate_name(version["name"].as_str().unwrap_or_default());
             if version["storage"] == true {
                 crd.storage.clone_from(&name);
@@ -82,19 +83,22 @@ impl StoredVersions {
         }
     }
 
-    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
-        if let Some(crd) = self.custom.get_mut(seen.resource) {
-            let (_, version) = seen.api_version.rsplit_once('/').unwrap_or_default();
+    pub(crate) fn observe(&mut self, object: &ObservedObject<'_>) {
+        if let Some(crd) = self.custom.get_mut(object.resource) {
+            let (_, version) = object.api_version.rsplit_once('/').unwrap_or_default();
             let version = truncate_name(version);
             if crd.stored.len() < MAX_VERSIONS || crd.stored.contains_key(&version) {
-                let few = crd.stored.entry(version).or_default();
-                few.add(seen.full_name());
+                let sample = crd.stored.entry(version).or_default();
+                sample.add(object.full_name());
             }
             return;
         }
-        let name = format!("{} {}", seen.api_version, seen.kind);
+        let name = format!("{} {}", object.api_version, object.kind);
         if let Some((name, _)) = releases().unreadable.get_key_value(name.as_str()) {
-            self.built_in.entry(name).or_default().add(seen.full_name());
+            self.built_in
+                .entry(name)
+                .or_default()
+                .add(object.full_name());
         }
     }
 
@@ -154,16 +158,16 @@ fn built_in_finding(
 ) -> Option<UpgradeFinding> {
     let (api_version, kind) = name.split_once(' ')?;
     let (group, _) = api_version.split_once('/').unwrap_or_default();
-    let resource = built_in_resources().find(|one| one.kind == kind && one.group == group);
+    let resource = built_in_resources().find(|known| known.kind == kind && known.group == group);
     let UndecodableVersion { since, is_lost } = unreadable;
-    let is_now = since <= upgrade.from.minor;
+    let is_already_broken = since <= upgrade.from.minor;
     let (resource, is_namespaced) = match &resource {
-        Some(one) => (format!("{}.{group}", one.plural), one.is_namespaced),
+        Some(known) => (format!("{}.{group}", known.plural), known.is_namespaced),
         None => (format!("{}s.{group}", kind.to_lowercase()), true),
     };
     let save = |get| export_command(get, &resource, is_namespaced);
     let delete = in_all_namespaces("kubectl delete", &resource, is_namespaced).flag("--all");
-    let (advice, commands) = if is_now {
+    let (advice, commands) = if is_already_broken {
         (
             "The API server can neither read nor delete these objects. Export them with \
              `kubectl lifeboat get` and confirm that the exported file is complete. Then \
@@ -198,12 +202,12 @@ fn built_in_finding(
         check: UNREADABLE_OBJECTS.into(),
         subject: name.into(),
         blocks: true,
-        breaks: if is_now {
-            FailurePhase::Before
+        breaks: if is_already_broken {
+            UpgradeFailurePhase::Before
         } else {
-            FailurePhase::During
+            UpgradeFailurePhase::During
         },
-        certainty: Certainty::Certain,
+        certainty: FindingCertainty::Certain,
         problem: format!(
             "{} {kind} {} {} stored as {api_version}: {objects}. Starting with Kubernetes \
              1.{since}, the API server cannot decode {}, which causes list requests for \
@@ -254,7 +258,7 @@ impl Crd {
     }
 
     fn describe_counts(&self, version: &str) -> String {
-        let all: u64 = self.stored.values().map(|few| few.count).sum();
+        let all: u64 = self.stored.values().map(|sample| sample.count).sum();
         let objects = self.stored.get(version).cloned().unwrap_or_default();
         format!(
             "{} {} {} stored as {version} (out of {all} in total): {objects}",
@@ -268,9 +272,9 @@ impl Crd {
     fn missing_versions_finding(&self, versions: &[&str]) -> UpgradeFinding {
         let name = &self.name;
 
-        let numbers: Vec<_> = versions
+        let counts: Vec<_> = versions
             .iter()
-            .map(|one| self.describe_counts(one))
+            .map(|recorded| self.describe_counts(recorded))
             .collect();
         let save = export_command("kubectl lifeboat get", name, self.is_namespaced);
         let added = versions.iter().map(|version| {
@@ -288,7 +292,7 @@ impl Crd {
                 .flag("--type=json")
                 .option("-p", Value::from(operations))
         };
-        let mend = patch(added.collect())
+        let repair = patch(added.collect())
             // Give the API servers time to pick up the changed CRD.
             .and(ShellCommand::new("sleep 10"))
             .and(rewrite_command(name, self.is_namespaced))
@@ -307,18 +311,18 @@ impl Crd {
                  schema. Then run the `kubectl patch` command below, which temporarily adds the \
                  missing versions back to the CRD and rewrites all objects. Rewriting drops any \
                  fields that the schema does not define, including renamed fields.",
-                vec![save.into(), mend.into()],
+                vec![save.into(), repair.into()],
             )
         };
         UpgradeFinding {
             check: UNREADABLE_CUSTOM_RESOURCES.into(),
             subject: format!("{name} {}", versions.join(", ")),
             blocks: true,
-            breaks: FailurePhase::Before,
-            certainty: Certainty::Certain,
+            breaks: UpgradeFailurePhase::Before,
+            certainty: FindingCertainty::Certain,
             problem: format!(
                 "{}. The CRD no longer defines {}, so the API server cannot list any {name}.",
-                numbers.join(". "),
+                counts.join(". "),
                 if versions.len() == 1 {
                     "this version"
                 } else {
@@ -333,11 +337,11 @@ impl Crd {
     /// Reports objects in a version that a CRD update may remove.
     fn old_version_finding(&self, version: &str, is_served: bool) -> Option<UpgradeFinding> {
         let (name, storage) = (&self.name, &self.storage);
-        let is_recorded = self.recorded.iter().any(|one| one == version);
+        let is_recorded = self.recorded.iter().any(|recorded| recorded == version);
         if version == storage || (is_recorded && is_served) {
             return None;
         }
-        let numbers = self.describe_counts(version);
+        let counts = self.describe_counts(version);
         let save = export_command("kubectl get", name, self.is_namespaced);
         let command = rewrite_command(name, self.is_namespaced)
             .and(ShellCommand::new("kubectl patch crd"))
@@ -348,17 +352,17 @@ impl Crd {
             check: OLD_CUSTOM_VERSIONS.into(),
             subject: format!("{name} {version}"),
             blocks: false,
-            breaks: FailurePhase::After,
-            certainty: Certainty::Possible,
+            breaks: UpgradeFailurePhase::After,
+            certainty: FindingCertainty::Possible,
             problem: if is_recorded {
                 format!(
-                    "{numbers}. The CRD no longer serves this version but still lists it in \
+                    "{counts}. The CRD no longer serves this version but still lists it in \
                      `status.storedVersions`, so any CRD update that removes the version will \
                      be rejected."
                 )
             } else {
                 format!(
-                    "{numbers}. This version is not listed in the CRD's \
+                    "{counts}. This version is not listed in the CRD's \
                      `status.storedVersions`, so a CRD update could remove it, leaving the \
                      API server unable to list any of these objects."
                 )
@@ -375,8 +379,8 @@ impl Crd {
     /// requested version (kubernetes/apiextensions-apiserver:
     /// `pkg/apiserver/conversion/webhook_converter.go`).
     fn converter_finding(&self, backends: &Backends, out: &mut Vec<UpgradeFinding>) {
-        let others = self.stored.keys().any(|version| *version != self.storage);
-        let Some(service) = self.converter.as_ref().filter(|_| others) else {
+        let has_old_versions = self.stored.keys().any(|version| *version != self.storage);
+        let Some(service) = self.converter.as_ref().filter(|_| has_old_versions) else {
             return;
         };
         let Some(problem) = describe_problem(backends.state(service)) else {
@@ -387,8 +391,8 @@ impl Crd {
             check: CONVERSION_WEBHOOKS.into(),
             subject: name.clone(),
             blocks: false,
-            breaks: FailurePhase::Before,
-            certainty: Certainty::Certain,
+            breaks: UpgradeFailurePhase::Before,
+            certainty: FindingCertainty::Certain,
             problem: format!(
                 "The API server cannot list {name}: some objects require conversion from an \
                  older version, but the conversion webhook Service {service} {problem}."

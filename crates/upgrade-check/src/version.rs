@@ -32,7 +32,7 @@ impl Display for KubernetesVersion {
 
 /// Why a Kubernetes version cannot be the start or the target of an upgrade.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum VersionError {
+pub enum KubernetesVersionError {
     #[error(
         "invalid Kubernetes version {0:?}: expected a version such as 1.38, \
          v1.33.11+rke2r1, or 4.21 for OpenShift"
@@ -48,11 +48,11 @@ pub enum VersionError {
 }
 
 impl FromStr for KubernetesVersion {
-    type Err = VersionError;
+    type Err = KubernetesVersionError;
 
     /// Parses `1.38`, `v1.33.11+rke2r1`, or an OpenShift version such as `4.21`.
-    fn from_str(text: &str) -> Result<Self, VersionError> {
-        let wrong = || VersionError::Invalid(text.chars().take(64).collect());
+    fn from_str(text: &str) -> Result<Self, KubernetesVersionError> {
+        let invalid = || KubernetesVersionError::Invalid(text.chars().take(64).collect());
         match numbers(text).as_slice() {
             [1, minor] => Ok(KubernetesVersion::from_minor(*minor)),
             [1, minor, patch] => Ok(KubernetesVersion {
@@ -61,9 +61,9 @@ impl FromStr for KubernetesVersion {
             }),
             [4, minor] | [4, minor, _] => {
                 let minor = minor.checked_add(OPENSHIFT_MINOR_OFFSET);
-                minor.map(KubernetesVersion::from_minor).ok_or_else(wrong)
+                minor.map(KubernetesVersion::from_minor).ok_or_else(invalid)
             }
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         }
     }
 }

@@ -24,22 +24,22 @@ pub(super) struct Args {
     /// Size of the database
     #[arg(long, default_value = "1024", value_name = "MIB")]
     size_mib: u64,
-    /// Distinct keys
+    /// Number of distinct keys
     #[arg(long, default_value = "100000")]
     keys: u64,
-    /// Runs of each, of which the median counts
+    /// Number of runs per tool; the median is reported
     #[arg(long, default_value = "5")]
     runs: usize,
-    /// On ext4 instead of XFS
+    /// Use ext4 instead of XFS
     #[arg(long)]
     ext4: bool,
-    /// How long the load writes before each backup
+    /// Time to run the write load before each backup
     #[arg(long, default_value = "10", value_name = "SECONDS")]
     pause: u64,
-    /// Measure only the default source, which needs less than half of the disk space
+    /// Measure only the default source, which needs less than half as much disk space
     #[arg(long)]
     default_only: bool,
-    /// The binary to measure, instead of a new build
+    /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
@@ -62,7 +62,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let (disk_name, disk) = match (&mounted, filesystem) {
         (Some(mounted), FaultyDiskFormat::Xfs) => ("XFS with reflinks", mounted.dir.as_path()),
         (Some(mounted), _) => ("ext4", mounted.dir.as_path()),
-        (None, _) => ("this filesystem: mounting needs root", scratch.path()),
+        (None, _) => ("this filesystem (mounting requires root)", scratch.path()),
     };
     let server = filled_server(&binaries, size_mib, keys, Some(disk));
     println!("etcd and backups are on {disk_name}");
@@ -77,7 +77,8 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let load_cpu = idle.used()? / IDLE_S as f64;
     let idle_puts = PutLatencies::of(load.latencies());
     println!(
-        "under a load of {} puts/s that takes {load_cpu:.2} CPU of the server; a put takes p99 {:.1} ms, worst {:.1} ms",
+        "load: {} puts/s using {load_cpu:.2} server CPUs; put latency: p99 {:.1} ms, worst {:.1} \
+         ms",
         Load::PUTS_PER_S,
         idle_puts.p99_ms,
         idle_puts.worst_ms
@@ -114,9 +115,9 @@ pub(super) fn run(args: &Args) -> Result<()> {
     };
     let results = in_turns(&server, &load, load_cpu, &turns, args)?;
     drop(load);
-    println!("{runs} runs each, in turns; CPU of client and server, less that of the load");
+    println!("{runs} runs each, interleaved; CPU is client plus server, excluding the load");
     println!(
-        "the database had {} MiB in {} pieces, and has {} MiB in {}",
+        "the database went from {} MiB in {} extents to {} MiB in {}",
         before.0 >> 20,
         before.1,
         std::fs::metadata(server.db())?.len() >> 20,
@@ -126,7 +127,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
         .iter()
         .map(|(name, costs, _)| (*name, costs.clone()));
     print_medians(costs.collect());
-    println!("how long a put takes meanwhile, on the disk that the backups are on");
+    println!("put latency during backups, with etcd and the backups on the same disk");
     println!("| | puts | p50 | p99 | p99.9 | worst |\n|---|---|---|---|---|---|");
     print_latencies("without a backup", idle_puts);
     let mut measured = Vec::new();
@@ -193,7 +194,9 @@ fn in_turns<'t>(
             p99_ms, worst_ms, ..
         } = PutLatencies::of(puts.clone());
         println!(
-            "{name}{note}: {wall_s:.1} s, {:.1} s of CPU ({etcd_s:.1} s in etcd), {:.0} MiB of memory, {:.0} MiB written; a put meanwhile: p99 {p99_ms:.1} ms, worst {worst_ms:.1} ms; the database grew by {growth_mib:.0} MiB and is in {} pieces",
+            "{name}{note}: {wall_s:.1} s, {:.1} s of CPU ({etcd_s:.1} s in etcd), {:.0} MiB of \
+             memory, {:.0} MiB written; concurrent put latency: p99 {p99_ms:.1} ms, worst \
+             {worst_ms:.1} ms; the database grew by {growth_mib:.0} MiB and has {} extents",
             cost.cpu_s,
             cost.peak_mib,
             cost.written_mib,
@@ -202,7 +205,7 @@ fn in_turns<'t>(
         Ok((cost, puts))
     };
     for turn in turns.iter().filter(|(name, _)| *name != THEIRS) {
-        backup(turn, ", the first one of a day")?;
+        backup(turn, ", first backup of the day")?;
     }
     let mut results: Vec<Measurements<'_>> = turns
         .iter()
@@ -254,7 +257,7 @@ fn print_latencies(name: &str, puts: PutLatencies) {
     );
 }
 
-/// A client that writes all the time.
+/// A client that writes continuously.
 struct Load {
     stop: Arc<AtomicBool>,
     took: Arc<Mutex<Vec<Duration>>>,

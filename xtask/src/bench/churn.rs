@@ -21,19 +21,19 @@ pub(super) struct Args {
     /// Size of the database
     #[arg(long, default_value = "256", value_name = "MIB")]
     size_mib: u64,
-    /// Distinct keys
+    /// Number of distinct keys
     #[arg(long, default_value = "100000")]
     keys: u64,
-    /// How many backups
+    /// Number of backups to take
     #[arg(long, default_value = "100")]
     backups: usize,
-    /// How many of them are kept; all if this is not given
+    /// Number of backups to retain (default: all)
     #[arg(long)]
     keep: Option<usize>,
-    /// How many of a hundred keys are written between two backups
+    /// Percentage of keys written between backups
     #[arg(long, default_value = "1")]
     percent: f64,
-    /// On btrfs instead of XFS
+    /// Use btrfs instead of XFS
     #[arg(long)]
     btrfs: bool,
     /// The source of the snapshots, as for `cluster-backup`
@@ -63,7 +63,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     };
     let disk_bytes = (args.size_mib << 20) * 8 + (4 << 30);
     let Some(disk) = Mounted::new(filesystem, scratch.path(), disk_bytes)? else {
-        bail!("the filesystem cannot be mounted: run as root");
+        bail!("cannot mount the filesystem: run as root");
     };
     let server = filled_server(&binaries, args.size_mib, args.keys, Some(&disk.dir));
     let repository = disk.dir.join("backups");
@@ -84,8 +84,8 @@ pub(super) fn run(args: &Args) -> Result<()> {
     }
     eprintln!();
     let (first, last) = (
-        all.first().context("a backup")?,
-        all.last().context("a backup")?,
+        all.first().context("no backup found")?,
+        all.last().context("no backup found")?,
     );
     let backup_bytes = std::fs::metadata(server.db())?.len();
     // The oldest backup accounts for all of its pages.
@@ -94,7 +94,8 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let changes: Vec<_> = changes.map(|after| after.changed_bytes).collect();
     let changed_bytes: u64 = changes.iter().sum();
     println!(
-        "{} backups of {} MiB, {} % of the keys written between two of them, which changes {:.2} % of the pages on average",
+        "{} backups of {} MiB, {} % of the keys written between backups, changing {:.2} % of the \
+         pages on average",
         args.backups,
         backup_bytes >> 20,
         args.percent,
@@ -102,7 +103,8 @@ pub(super) fn run(args: &Args) -> Result<()> {
         changed_bytes as f64 / changes.len().max(1) as f64 / backup_bytes.max(1) as f64 * 100.0
     );
     println!(
-        "the first one uses {} MiB of the disk, the {} that are there {} MiB: {:.2} times; the pages that changed between them are {} MiB",
+        "the first backup uses {} MiB on disk and the {} retained backups use {} MiB ({:.2} times \
+         as much); the pages that changed between them total {} MiB",
         first.used_bytes >> 20,
         kept,
         last.used_bytes >> 20,
@@ -119,7 +121,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
             .unwrap_or_default()
     );
     println!(
-        "| backups | wall s | CPU s | peak MiB | all use MiB | pieces of one | pieces of the database |"
+        "| backups | wall s | CPU s | peak MiB | total MiB | backup extents | database extents |"
     );
     println!("|---|---|---|---|---|---|---|");
     let part = all.len().div_ceil(10).max(1);
@@ -163,7 +165,7 @@ fn others_bytes(disk: &Path, server: &TestEtcd) -> Result<u64> {
     let etcd = numbers(output(
         Command::new("du").arg("-sk").arg(server.data_dir()),
     )?)?;
-    let etcd_bytes = etcd.first().context("a size")? << 10;
+    let etcd_bytes = etcd.first().context("no size in the output")? << 10;
     Ok(((blocks - free) * block_bytes).saturating_sub(etcd_bytes))
 }
 
@@ -172,7 +174,10 @@ fn look(server: &TestEtcd, repository: &Path, cost: Cost, used_bytes: u64) -> Re
     let record = std::fs::read(newest.join("backup.json"))?;
     let record: Value = serde_json::from_slice(&record)?;
     let field = |name: &str| record.get(name).cloned().unwrap_or_default();
-    let name = newest.file_name().context("a name")?.to_string_lossy();
+    let name = newest
+        .file_name()
+        .context("no file name")?
+        .to_string_lossy();
     Ok(ChurnSample {
         cost,
         changed_bytes: field("changed_bytes").as_u64().unwrap_or_default(),
@@ -185,7 +190,10 @@ fn look(server: &TestEtcd, repository: &Path, cost: Cost, used_bytes: u64) -> Re
 fn newest(repository: &Path) -> Result<PathBuf> {
     let entries = std::fs::read_dir(repository)?.flatten();
     let backups = entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
-    backups.map(|entry| entry.path()).max().context("a backup")
+    backups
+        .map(|entry| entry.path())
+        .max()
+        .context("no backup found")
 }
 
 /// Writes the next keys in rotation and compacts. The API server compacts as often as backups are

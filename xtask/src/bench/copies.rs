@@ -27,16 +27,17 @@ pub(super) struct Args {
     /// Size of the database
     #[arg(long, default_value = "1024", value_name = "MIB")]
     size_mib: u64,
-    /// How many of a hundred keys are written between two copies, one series for each. That changes about twice as many pages
+    /// Percentage of keys written between uploads, one series per value. The percentage of pages
+    /// that change is about twice as high
     #[arg(long, default_values_t = [0.2, 0.5, 2.5, 12.5], value_delimiter = ',')]
     percent: Vec<f64>,
-    /// Copies of each series, of which the median counts
+    /// Number of uploads per series; the median is reported
     #[arg(long, default_value = "5")]
     runs: usize,
-    /// Copy to an object store that answers after so many milliseconds, instead of a directory
+    /// Upload to an object store with this latency in milliseconds, instead of a directory
     #[arg(long, value_name = "MS")]
     store_delay_ms: Option<u64>,
-    /// The program, instead of a new build
+    /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
@@ -94,7 +95,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let mut written = 0;
     let all_keys = args.size_mib * KEYS_PER_MIB;
     write_keys(&server, all_keys, all_keys, &mut written);
-    println!("| keys written | pages changed | way | sent | objects | time | CPU | memory |");
+    println!("| keys written | pages changed | tool | uploaded | objects | time | CPU | memory |");
     println!("|---|---|---|---|---|---|---|---|");
     let first = ways.copy_all(&server)?;
     for (name, sent) in NAMES.iter().zip(&first) {
@@ -194,7 +195,7 @@ impl UploadTools {
         list.args(["list", "--output", "json", "--backup-path"]);
         let listed: Value = serde_json::from_str(&output(list.arg(&backups))?)?;
         let name = listed.pointer("/0/name").and_then(Value::as_str);
-        let name = name.context("a backup")?;
+        let name = name.context("no backup found")?;
         let snapshot = self.path("snapshot.db");
         std::fs::copy(
             backups.join(name).join(format!("snapshot_{name}.db")),
@@ -212,7 +213,7 @@ impl UploadTools {
     }
 
     fn bring_back(&self, runs: usize) -> Result<()> {
-        println!("\n| back | time | CPU | memory |\n|---|---|---|---|");
+        println!("\n| restore | time | CPU | memory |\n|---|---|---|---|");
         let mut all = [const { Vec::new() }; 4];
         for _ in 0..runs {
             let back = self.path("back");

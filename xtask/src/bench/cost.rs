@@ -116,9 +116,9 @@ impl ProcessCpu {
     /// User and system time, fields 14 and 15 of `/proc/PID/stat`.
     fn ticks(pid: u32) -> Result<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        let (_, fields) = stat.rsplit_once(") ").context("a stat line")?;
+        let (_, fields) = stat.rsplit_once(") ").context("malformed stat line")?;
         let field = |index: usize| -> Result<f64> {
-            let field = fields.split(' ').nth(index).context("a stat field")?;
+            let field = fields.split(' ').nth(index).context("missing stat field")?;
             Ok(field.parse()?)
         };
         Ok(field(11)? + field(12)?)

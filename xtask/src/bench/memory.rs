@@ -43,7 +43,7 @@ pub(super) struct Args {
     /// The largest supported database: 4 million keys in 8 GiB. Needs at least 35 GB of disk space
     #[arg(long)]
     largest: bool,
-    /// The binary to measure, instead of a new build
+    /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
@@ -100,7 +100,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     write_objects(&etcd, args, (0..args.keys).step_by(10), 2);
     let after_burst = revision();
     let backups = bench.count_logged("backup completed");
-    // Like every command that reads the past, it asks the server to bring the log up to date.
+    // Like every history query, this asks the server to bring the change log up to date.
     bench.execute("log", &["namespace/tenant-0"])?;
     bench.wait_for("the burst in the change log", |bench| {
         bench.log_reaches(after_burst)
@@ -158,7 +158,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     );
     ensure!(
         bench.missed.is_empty(),
-        "missed: {}",
+        "missed targets: {}",
         bench.missed.join("; ")
     );
     Ok(())
@@ -304,7 +304,7 @@ impl Bench {
         while !is_done(self) {
             let ended = self.server.0.try_wait().context("wait for the server")?;
             if ended.is_some() || start.elapsed() > PATIENCE {
-                bail!("gave up waiting for {what}:\n{}", self.server_log());
+                bail!("timed out waiting for {what}:\n{}", self.server_log());
             }
             std::thread::sleep(Duration::from_millis(200));
         }

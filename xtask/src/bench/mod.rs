@@ -28,45 +28,46 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// Make proven backups of a member under write load, by the stream and from the database file, beside `etcdctl snapshot save` and
-    /// `etcdutl snapshot status`
+    /// Benchmark verified backups of a member under write load, streamed and from the database
+    /// file, against `etcdctl snapshot save` and `etcdutl snapshot status`
     Backup(backup::Args),
-    /// Make many backups of a database that changes between them, and see what they use of the disk together
+    /// Measure the total disk usage of many backups of a changing database
     Churn(churn::Args),
-    /// Copy backups off the node while the database changes, beside `restic backup` and whole copies
+    /// Benchmark off-site uploads of a changing database against `restic backup` and full copies
     Copies(copies::Args),
     /// Measure the peak memory of a backup server and of the commands in its pod, with a large
     /// etcd. Fails if a target is missed
     Memory(memory::Args),
-    /// Read one object out of the history of a database, beside a temporary etcd
+    /// Benchmark reading a past version of one object against using a temporary etcd
     Objects(objects::Args),
-    /// Restore a snapshot and a backup, beside `etcdutl snapshot restore`, on this filesystem and on XFS with reflinks
+    /// Benchmark restoring a snapshot and a backup against `etcdutl snapshot restore`, on this
+    /// filesystem and on XFS with reflinks
     Restore {
         /// Size of the database
         #[arg(long, default_value = "1024", value_name = "MIB")]
         size_mib: u64,
-        /// Distinct keys
+        /// Number of distinct keys
         #[arg(long, default_value = "100000")]
         keys: u64,
-        /// Runs of each, of which the median counts
+        /// Number of runs per tool; the median is reported
         #[arg(long, default_value = "5")]
         runs: usize,
-        /// The program, instead of a new build
+        /// Measure this binary instead of building one
         #[arg(long, value_name = "FILE")]
         program: Option<PathBuf>,
     },
-    /// Verify a snapshot, beside `etcdutl snapshot status`
+    /// Benchmark snapshot verification against `etcdutl snapshot status`
     Verify {
         /// Size of the database
         #[arg(long, default_value = "1024", value_name = "MIB")]
         size_mib: u64,
-        /// Distinct keys
+        /// Number of distinct keys
         #[arg(long, default_value = "100000")]
         keys: u64,
-        /// Runs of each tool, of which the median counts
+        /// Number of runs per tool; the median is reported
         #[arg(long, default_value = "5")]
         runs: usize,
-        /// The snapshot, which is made if it is not there and then kept
+        /// Snapshot file to use; created and kept if it does not exist
         #[arg(long)]
         file: Option<PathBuf>,
     },
@@ -114,7 +115,10 @@ fn verify(size_mib: u64, keys: u64, runs: usize, file: Option<&Path>) -> Result<
         .open(&database)?
         .set_len(data_bytes)?;
     let size = std::fs::metadata(&snapshot)?.len();
-    println!("snapshot of {} MiB, {runs} runs each, in turns", size >> 20);
+    println!(
+        "snapshot of {} MiB, {runs} runs each, interleaved",
+        size >> 20
+    );
 
     let mut costs: Vec<(&str, Vec<Cost>)> = Vec::new();
     let programs: [(&str, &Path, &[&str], &Path); 4] = [
@@ -125,18 +129,18 @@ fn verify(size_mib: u64, keys: u64, runs: usize, file: Option<&Path>) -> Result<
             &snapshot,
         ),
         (
-            "the same checks",
+            "equivalent checks",
             &lifeboat,
             &["verify", "--level", "content"],
             &database,
         ),
         (
-            "the SHA-256",
+            "SHA-256 only",
             &lifeboat,
             &["verify", "--level", "trailer"],
             &snapshot,
         ),
-        ("verify: all of it", &lifeboat, &["verify"], &snapshot),
+        ("verify: all checks", &lifeboat, &["verify"], &snapshot),
     ];
     for _ in 0..runs {
         for (name, program, words, path) in programs {

@@ -48,5 +48,5 @@ impl Drop for Mounted {
 pub(super) fn pieces(path: &Path) -> Result<u64> {
     let said = output(Command::new("filefrag").arg(path))?;
     let mut words = said.trim().rsplit(' ').skip(2);
-    Ok(words.next().context("a number")?.parse()?)
+    Ok(words.next().context("no extent count")?.parse()?)
 }

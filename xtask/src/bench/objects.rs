@@ -20,21 +20,21 @@ pub(super) struct Args {
     /// Size of the database
     #[arg(long, default_value = "1024", value_name = "MIB")]
     size_mib: u64,
-    /// Backups whose changes the log takes
+    /// Number of backups that the change log covers
     #[arg(long, default_value = "5")]
     backups: u64,
-    /// Changes between two backups
+    /// Number of changes between backups
     #[arg(long, default_value = "100000")]
     changes: u64,
-    /// Runs of each, of which the median counts
+    /// Number of runs per tool; the median is reported
     #[arg(long, default_value = "5")]
     runs: usize,
-    /// The program, instead of a new build
+    /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
 
-/// A backup server, ended with the benchmark.
+/// A backup server that is stopped when the benchmark ends.
 struct BackupServer(Child);
 
 impl Drop for BackupServer {
@@ -97,7 +97,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
         .arg("--backup-path")
         .arg(&repository);
     let costs: Result<Vec<_>> = (0..args.runs).map(|_| measure(&mut get)).collect();
-    print_medians(vec![("one object of a moment", costs?)]);
+    print_medians(vec![("point-in-time object read", costs?)]);
     Ok(())
 }
 
@@ -124,7 +124,8 @@ fn with_a_temporary_etcd(
     }
     all.sort_by(f64::total_cmp);
     println!(
-        "`etcdutl snapshot restore`, a temporary etcd and `etcdctl get`, only for the moment of a snapshot: {:.1} s",
+        "`etcdutl snapshot restore`, a temporary etcd and `etcdctl get`, at snapshot time only: \
+         {:.1} s",
         all.get(all.len() / 2).copied().unwrap_or_default()
     );
     Ok(())
@@ -150,7 +151,7 @@ fn wait_until_it_is(path: &Path, is_ready: impl Fn(&Path) -> bool) -> Result<()>
     let start = Instant::now();
     while !is_ready(path) {
         if start.elapsed() > PATIENCE {
-            bail!("the change log does not grow: {}", path.display());
+            bail!("the change log is not growing: {}", path.display());
         }
         std::thread::sleep(Duration::from_millis(50));
     }

@@ -22,7 +22,7 @@ pub(super) fn provide(program: Option<&Path>) -> Result<Programs> {
         etcdutl: binaries
             .etcdutl
             .clone()
-            .context("etcd 3.6 has an etcdutl")?,
+            .context("etcd 3.6 has no etcdutl")?,
         binaries,
         lifeboat: match program {
             Some(program) => program.into(),

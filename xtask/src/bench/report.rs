@@ -19,7 +19,7 @@ pub(super) struct Report {
     pub(super) size_mib: u64,
     pub(super) keys: u64,
     pub(super) runs: usize,
-    /// Puts while there is no backup.
+    /// Put latencies while no backup is running.
     pub(super) idle_puts: PutLatencies,
     /// The first entry is the baseline.
     pub(super) programs: Vec<Measured>,
@@ -37,7 +37,7 @@ pub(super) struct Measured {
     pub(super) puts: PutLatencies,
 }
 
-/// How long puts took.
+/// Put latencies.
 #[derive(Clone, Copy, Serialize)]
 pub(super) struct PutLatencies {
     pub(super) number: usize,

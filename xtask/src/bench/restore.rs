@@ -35,7 +35,7 @@ pub(super) fn run(size_mib: u64, keys: u64, runs: usize, program: Option<&Path>)
     drop(server);
     let xfs = Mounted::xfs(scratch.path(), (size_mib << 20) * 5)?;
     if xfs.is_none() {
-        println!("XFS with reflinks is left out: mounting needs root");
+        println!("skipping XFS with reflinks: mounting requires root");
     }
     let mut places = vec![("this filesystem", scratch.path().join("here"))];
     places.extend(xfs.iter().map(|xfs| ("XFS with reflinks", xfs.dir.clone())));
@@ -43,7 +43,7 @@ pub(super) fn run(size_mib: u64, keys: u64, runs: usize, program: Option<&Path>)
         std::fs::create_dir_all(&place)?;
         run_command(Command::new("cp").arg("-r").arg(&backups).arg(&place))?;
         let backup = the_only(&place.join("backups"))?;
-        println!("\n{name}: {size_mib} MiB, {runs} runs each, in turns");
+        println!("\n{name}: {size_mib} MiB, {runs} runs each, interleaved");
         compare(&etcdutl, &lifeboat, &place, &backup, runs)?;
         if place != scratch.path().join("here") {
             continue;
@@ -84,7 +84,10 @@ fn compare(
     backup: &Path,
     runs: usize,
 ) -> Result<()> {
-    let name = backup.file_name().context("a name")?.to_string_lossy();
+    let name = backup
+        .file_name()
+        .context("no file name")?
+        .to_string_lossy();
     let snapshot = backup.join(format!("snapshot_{name}.db"));
     let data_dir = place.join("data");
     let mut theirs = Command::new(etcdutl);
@@ -97,7 +100,7 @@ fn compare(
     let mut programs = [
         ("etcdutl snapshot restore", theirs),
         (
-            "restore: an own backup",
+            "restore: etcd-lifeboat backup",
             restore(lifeboat, backup, &data_dir),
         ),
         (
@@ -127,5 +130,5 @@ fn the_only(repository: &Path) -> Result<PathBuf> {
     names
         .filter(|path| path.join("backup.json").exists())
         .last()
-        .context("a backup")
+        .context("no backup found")
 }

@@ -149,7 +149,7 @@ impl Archive {
     fn append(&mut self, name: &str, mut header: Header, bytes: &[u8]) -> Result<()> {
         // `set_path` would remove the `./`.
         let field = &mut header.as_old_mut().name;
-        ensure!(name.len() < field.len(), "{name}: too long a name");
+        ensure!(name.len() < field.len(), "{name}: file name is too long");
         for (to, from) in field.iter_mut().zip(name.bytes()) {
             *to = from;
         }

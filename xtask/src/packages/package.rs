@@ -29,7 +29,7 @@ pub(super) struct Package<'a> {
 }
 
 pub(super) struct PackedFile {
-    /// Absolute.
+    /// The absolute installation path.
     pub(super) path: String,
     pub(super) content: Content,
     pub(super) role: Role,

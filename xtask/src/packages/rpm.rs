@@ -29,7 +29,7 @@ pub(super) fn write(package: &Package) -> Result<(String, Vec<u8>)> {
     let architecture = match package.architecture {
         "amd64" => "x86_64",
         "arm64" => "aarch64",
-        other => bail!("RPM's name for {other} is not known here"),
+        other => bail!("no RPM architecture name for {other}"),
     };
     let own = own_files(package.licenses)?;
     let files = Files::of(package.files.iter().copied().chain(&own));

@@ -19,7 +19,7 @@ use test_support::systemd_machine::SystemdMachine;
 use xtask::command::{root, target_dir};
 use xtask::etcd::debian_site;
 
-/// Its etcd is 3.4.
+/// This Debian release ships etcd 3.4.
 const SUITE: &str = "bookworm";
 const BACKUPS: &str = "/var/lib/etcd-auto-backup";
 const LICENSES: &str = "licences of libraries";
@@ -42,7 +42,7 @@ fn program() -> Option<ReleaseBinary> {
     ];
     let path = built.into_iter().find(|path| path.exists());
     if path.is_none() {
-        skip("no program to pack: run `cargo build -p lifeboat`");
+        skip("no binary to package: run `cargo build -p lifeboat`");
     }
     path.map(|path| ReleaseBinary { target, path })
 }
@@ -50,7 +50,9 @@ fn program() -> Option<ReleaseBinary> {
 fn has(program: &str) -> bool {
     let there = Command::new(program).arg("--version").output().is_ok();
     if !there {
-        skip(&format!("no {program}: install Debian's {program}"));
+        skip(&format!(
+            "{program} not found: install Debian package {program}"
+        ));
     }
     there
 }
@@ -85,7 +87,7 @@ fn packages_contain_the_binary_unit_and_man_pages() {
         let bytes = packages.each_ref().map(|path| std::fs::read(path).unwrap());
         pack("1.2.3-rc.4", &program, &texts, LICENSES, dir.path()).unwrap();
         let again = packages.each_ref().map(|path| std::fs::read(path).unwrap());
-        assert!(bytes == again, "other bytes");
+        assert!(bytes == again, "not reproducible");
 
         let field = |name| ran(Command::new("dpkg-deb").arg("--field").arg(deb).arg(name));
         assert_eq!(field("Version").trim(), "1.2.3~rc.4-1");
@@ -157,7 +159,7 @@ struct Debian(SystemdMachine);
 impl Debian {
     fn install(packages: &Path) -> Option<Debian> {
         let Some(network) = PrivateNetwork::create().map(Arc::new) else {
-            skip("no network of its own can be made here: run as root");
+            skip("cannot create a network namespace: run as root");
             return None;
         };
         if !has("debootstrap") {
@@ -211,7 +213,7 @@ impl Debian {
 }
 
 #[test]
-#[ignore = "installs a Debian, which takes minutes"]
+#[ignore = "installs a Debian system, which takes several minutes"]
 fn packages_take_backups_on_install_and_keep_them_on_removal() {
     let Some(program) = program() else {
         return;
@@ -276,21 +278,21 @@ fn packages_take_backups_on_install_and_keep_them_on_removal() {
     debian.run(&format!("systemctl daemon-reload && rm -r {BACKUPS}"));
     debian.run(&documented("apt install"));
     let waits = "journalctl --unit etcd-lifeboat | grep 'waiting for etcd to appear'";
-    debian.wait_for("that the service waits", waits);
+    debian.wait_for("the service to wait for etcd", waits);
     debian.run("systemctl is-active etcd-lifeboat && [ -z \"$(systemctl --failed --no-legend)\" ]");
     debian.run("systemd-run --unit another etcd --data-dir /var/tmp/etcd");
-    debian.wait_for("the first backup of an etcd that came later", FIRST_BACKUP);
+    debian.wait_for("the first backup of an etcd started later", FIRST_BACKUP);
     assert_eq!(debian.run(waits).lines().count(), 1);
 }
 
 #[test]
-#[ignore = "reads the program as it ships: run `cargo xtask dist` first"]
+#[ignore = "inspects the release binary: run `cargo xtask dist` first"]
 fn the_linters_of_both_systems_find_nothing_without_a_reason() {
     let Some(program) = program() else {
         return;
     };
     if !program.path.starts_with(dist_dir()) {
-        return skip("no static program: run `cargo xtask dist`");
+        return skip("no static binary: run `cargo xtask dist`");
     }
     if !has("lintian") || !has("rpmlint") {
         return;

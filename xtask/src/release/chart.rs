@@ -29,7 +29,7 @@ pub(crate) fn package(image: &str) -> Result<Vec<u8>> {
             let is_of_this_version = lines.iter().all(|line| text.contains(line));
             ensure!(
                 is_of_this_version,
-                "{} is not of version {version}",
+                "{} does not have version {version}",
                 path.display()
             );
         }
@@ -37,7 +37,7 @@ pub(crate) fn package(image: &str) -> Result<Vec<u8>> {
             let of_the_checkout = format!("\nimage: etcd-lifeboat:{version}\n");
             ensure!(
                 text.contains(&of_the_checkout),
-                "{}: no{of_the_checkout}",
+                "{}: missing line:{of_the_checkout}",
                 path.display()
             );
             text = text.replace(&of_the_checkout, &format!("\nimage: {image}\n"));

@@ -23,33 +23,33 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Where people will pull the image, without its version
+    /// Repository that users will pull the image from, without a tag
     #[arg(
         long,
         value_name = "IMAGE",
         default_value = "registry.example/etcd-lifeboat"
     )]
     image: String,
-    /// Where people will download the files
+    /// Base URL that users will download the release files from
     #[arg(
         long,
         value_name = "URL",
         default_value = "https://releases.example/etcd-lifeboat"
     )]
     url: String,
-    /// Secret key of minisign, which signs the checksums of all files
+    /// minisign secret key for signing the checksums of all files
     #[arg(long, value_name = "FILE")]
     file_key: Option<PathBuf>,
-    /// Private key (P-256, as PEM), which signs the image for `cosign verify --key`
+    /// PEM-encoded P-256 private key that signs the image for `cosign verify --key`
     #[arg(long, value_name = "FILE")]
     image_key: Option<PathBuf>,
-    /// What `cargo xtask test --all` has printed for this commit
+    /// Output of `cargo xtask test --all` for this commit
     #[arg(long, value_name = "FILE")]
     test_results: Option<PathBuf>,
-    /// Take the programs that `cargo xtask dist` has made in this directory, and build none
+    /// Use the `cargo xtask dist` binaries in this directory instead of building them
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Also release files with changes that are not committed
+    /// Allow releasing with uncommitted changes
     #[arg(long)]
     allow_dirty: bool,
 }
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let changes = CheckoutInfo::read()?.changes;
     ensure!(
         changes.is_empty() || args.allow_dirty,
-        "this checkout has changes that are not committed: commit them, or add --allow-dirty\n{changes}"
+        "the working tree has uncommitted changes: commit them or pass --allow-dirty\n{changes}"
     );
     let programs = match &args.programs {
         Some(dir) => dist::built_in(dir)?,
@@ -102,7 +102,7 @@ fn make(programs: &[ReleaseBinary], args: &Args, dir: &Path) -> Result<()> {
     notes += &match &args.image_key {
         Some(key) => {
             let tag = sign_image(&args.image, &digest, key, &file(".oci.sig.tar"))?;
-            format!("Its signature for cosign: {}:{tag}\n", args.image)
+            format!("Cosign signature: {}:{tag}\n", args.image)
         }
         None => "The image is not signed.\n".into(),
     };

@@ -77,8 +77,10 @@ fn text<'o>(object: &'o Value, path: &str) -> &'o str {
 fn service_version(objects: &[Value], image: &str, created: &str) -> Result<Value> {
     let version = env!("CARGO_PKG_VERSION");
     let of_kind = |kind: &'static str| objects.iter().filter(move |one| text(one, "/kind") == kind);
-    let deployment = of_kind("Deployment").next().context("a Deployment")?;
-    let namespace = of_kind("Namespace").next().context("a Namespace")?;
+    let deployment = of_kind("Deployment")
+        .next()
+        .context("no Deployment found")?;
+    let namespace = of_kind("Namespace").next().context("no Namespace found")?;
     let owned: Vec<_> = of_kind("CustomResourceDefinition")
         .map(|definition| {
             let schema = "/spec/versions/0/schema/openAPIV3Schema/description";

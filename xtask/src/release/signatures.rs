@@ -14,7 +14,7 @@ pub(crate) fn sign_file(path: &Path, key: &Path) -> Result<()> {
     minisign.arg("-S").arg("-s").arg(key).arg("-m").arg(path);
     // The default comment would contain the time.
     minisign.args(["-t", &comment]);
-    run_command(&mut minisign).context("sign with Debian's minisign")
+    run_command(&mut minisign).context("sign with minisign (Debian package minisign)")
 }
 
 /// Signs an image for `cosign verify --key`, and writes the signature as an image archive. Returns

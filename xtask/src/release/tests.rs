@@ -22,7 +22,7 @@ fn unsigned() -> Args {
 fn programs(dir: &Path) -> Option<[ReleaseBinary; 2]> {
     let built = target_dir().join("debug/etcd-lifeboat");
     if !built.exists() {
-        test_support::requirement::skip("no program: run `cargo build -p lifeboat`");
+        test_support::requirement::skip("no binary: run `cargo build -p lifeboat`");
         return None;
     }
     let script = format!("#!/bin/sh\nexec '{}' \"$@\"\n", built.display());
@@ -58,7 +58,7 @@ fn release_is_reproducible_and_has_valid_checksums() {
     let [first, second] = releases.each_ref().map(|dir| files(dir));
     assert!(first.keys().eq(second.keys()));
     for (name, bytes) in &first {
-        assert!(second[name] == *bytes, "{name} has other bytes");
+        assert!(second[name] == *bytes, "{name} is not reproducible");
     }
     let check = ["--check", "--strict", "SHA256SUMS"];
     let checked = output(
@@ -173,7 +173,7 @@ fn the_installation_guide_installs_a_release() {
 /// Checks that the commands install the binary and the plugin, push the image and apply the manifests.
 fn installs_a_release(commands: &str) {
     if Command::new("skopeo").arg("-v").output().is_err() {
-        test_support::requirement::skip("no skopeo: install Debian's skopeo");
+        test_support::requirement::skip("skopeo not found: install Debian package skopeo");
         return;
     }
     let Some(registry) = require_tool(REGISTRY) else {
@@ -234,7 +234,7 @@ grep "^Image: registry.example/etcd-lifeboat:0.1.0@$digest$" README.txt
 fn a_release_is_verified_and_copied_to_a_registry_as_the_pages_say() {
     for program in ["minisign", "skopeo", "openssl", "jq"] {
         if Command::new(program).arg("-v").output().is_err() {
-            test_support::requirement::skip(&format!("no {program}: install Debian's {program}"));
+            test_support::requirement::skip(&format!("no {program}: apt-get install {program}"));
             return;
         }
     }

@@ -7,7 +7,7 @@ use test_support::etcd_server::TestEtcd;
 use xtask::command::{cargo, output, root, target_dir};
 
 #[test]
-#[ignore = "compiles the program two more times, which takes some minutes"]
+#[ignore = "builds the binary two more times, which takes several minutes"]
 fn cargo_install_works_with_and_without_default_features() {
     let Some(etcd) = require_default() else {
         return;

@@ -3,19 +3,19 @@
 //! Invariant: a change enters the log only if it directly follows the log's last change in the same
 //! history. There are two ways to establish that for a new watch:
 //!
-//! - [`FollowerConnection::replay`] starts the watch at the log's last revision, and requires etcd to
+//! - [`ChangeFeedConnection::replay`] starts the watch at the log's last revision, and requires etcd to
 //!   deliver the same record again. This is limited to short interruptions, because etcd blocks
 //!   writes while it loads a watcher's backlog.
-//! - [`FollowerConnection::catch_up`] starts the watch at the current revision, then compares a complete
+//! - [`ChangeFeedConnection::catch_up`] starts the watch at the current revision, then compares a complete
 //!   snapshot with the log. The watch buffers changes meanwhile, so nothing has to be replayed.
 //!
 //! However a follower ends, the log stays valid and one of the two methods can continue it.
 
-use super::backlog::{Backlog, MAX_REPLAYED_REVISIONS};
-use super::settings::FollowSettings;
-use crate::change_feed::catch_up::CatchUpSnapshot;
+use super::settings::ChangeFeedSettings;
+use super::watch_buffer::{Backlog, MAX_REPLAYED_REVISIONS};
+use crate::change_feed::snapshot_catch_up::CatchUpSnapshot;
 use change_log::{
-    ContinuityCheck, IngestStart, LastRecord, RaftProgress, WatchBatch, WatchedChange,
+    IngestStart, LastRecordChecksum, RaftProgress, WatchBatch, WatchContinuityCheck, WatchedChange,
 };
 use disk::DiskWatchdog;
 use disk::progress::{NoopMonitor, SharedMonitor};
@@ -25,8 +25,8 @@ use jiff::Timestamp;
 use repository::change_log::ChangeLog;
 use repository::change_log::ChangeLogError;
 use repository::change_log::ChangeLogEvent;
-use repository::change_log::append::LogEnd;
-use repository::change_log::{ChangeLogWriter, IngestSummary, SnapshotOrigin};
+use repository::change_log::append::ChangeLogEnd;
+use repository::change_log::{ChangeLogWriter, IngestSummary, SnapshotClusterAndTime};
 use repository::directory::Repository;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,27 +46,28 @@ const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub struct FollowerConnection {
+pub struct ChangeFeedConnection {
     log: ChangeLog,
-    settings: FollowSettings,
+    settings: ChangeFeedSettings,
     member: MemberClient,
     status: MemberStatus,
-    tail: Option<(IngestStart, LastRecord)>,
+    tail: Option<(IngestStart, LastRecordChecksum)>,
     now: fn() -> Timestamp,
     disk: DiskWatchdog,
 }
 
-impl FollowerConnection {
+impl ChangeFeedConnection {
     /// Reads the end of the log and connects to the member, which must not be a learner.
     pub async fn new(
         log: ChangeLog,
-        settings: FollowSettings,
+        settings: ChangeFeedSettings,
         now: fn() -> Timestamp,
         disk: &DiskWatchdog,
     ) -> Result<Self, ChangeLogError> {
-        let (own, reserve_bytes) = (log.clone(), settings.reserve_bytes);
-        let read =
-            move || lock_writer(&own, reserve_bytes, now(), Arc::new(NoopMonitor))?.resume_point();
+        let (log_clone, reserve_bytes) = (log.clone(), settings.reserve_bytes);
+        let read = move || {
+            lock_writer(&log_clone, reserve_bytes, now(), Arc::new(NoopMonitor))?.resume_point()
+        };
         let tail = disk.run("reading the change log", read).await??;
         let member = MemberClient::connect(&settings.connection).await?;
         let status = member.status().await?;
@@ -74,7 +75,7 @@ impl FollowerConnection {
         if status.learner {
             return Err(ChangeLogError::Learner(status.member_id));
         }
-        Ok(FollowerConnection {
+        Ok(ChangeFeedConnection {
             log,
             settings,
             member,
@@ -87,9 +88,9 @@ impl FollowerConnection {
 
     /// Continues the log with a watch that replays the missed changes. Fails if too many are
     /// missing; see [`ChangeLogError::requires_snapshot`].
-    pub async fn replay(self) -> Result<Follower, ChangeLogError> {
+    pub async fn replay(self) -> Result<ChangeFeedFollower, ChangeLogError> {
         let tail = self.tail;
-        let tail = tail.filter(|(start, _)| start.life.cluster_id == self.status.cluster_id);
+        let tail = tail.filter(|(start, _)| start.incarnation.cluster_id == self.status.cluster_id);
         let (start, last) = tail.ok_or(ChangeLogError::NeedsSnapshot)?;
         let missed = self.status.revision.saturating_sub(last.revision);
         let is_partial = start.after.last_complete_revision() < last.revision;
@@ -97,8 +98,8 @@ impl FollowerConnection {
             return Err(ChangeLogError::NeedsSnapshot);
         }
         let backlog = self.watch(Some(last.revision)).await?;
-        let continuity = ContinuityCheck::replaying(last, start.after);
-        let end = Some((start.life, start.after));
+        let continuity = WatchContinuityCheck::replaying(last, start.after);
+        let end = Some((start.incarnation, start.after));
         Ok(self.into_follower(backlog, continuity, start, end))
     }
 
@@ -107,7 +108,7 @@ impl FollowerConnection {
         mut self,
         repository: &Repository,
         monitor: &SharedMonitor,
-    ) -> Result<(Follower, IngestSummary), ChangeLogError> {
+    ) -> Result<(ChangeFeedFollower, IngestSummary), ChangeLogError> {
         let (db_bytes, disk) = (self.status.db_bytes, self.disk.clone());
         let download =
             CatchUpSnapshot::prepare(repository, &self.settings, db_bytes, &disk).await?;
@@ -121,16 +122,16 @@ impl FollowerConnection {
         let (log, reserve_bytes, now) = (self.log.clone(), self.settings.reserve_bytes, self.now);
         let writer =
             move |monitor: &SharedMonitor| lock_writer(&log, reserve_bytes, now(), monitor.clone());
-        let reading = SnapshotOrigin {
+        let origin = SnapshotClusterAndTime {
             cluster_id: self.status.cluster_id,
             at: now(),
         };
-        let read = download.read(&self.member, &self.log, reading, writer, monitor);
-        let read = read.await?;
-        let continuity = ContinuityCheck::after_snapshot(read.revision);
-        let mut follower = self.into_follower(backlog, continuity, read.next, read.end);
+        let outcome = download.read(&self.member, &self.log, origin, writer, monitor);
+        let outcome = outcome.await?;
+        let continuity = WatchContinuityCheck::after_snapshot(outcome.revision);
+        let mut follower = self.into_follower(backlog, continuity, outcome.next, outcome.end);
         follower.live_after = live_after;
-        Ok((follower, read.taken))
+        Ok((follower, outcome.summary))
     }
 
     async fn watch(&self, start_revision: Option<i64>) -> Result<Backlog, ChangeLogError> {
@@ -141,12 +142,12 @@ impl FollowerConnection {
     fn into_follower(
         self,
         backlog: Backlog,
-        continuity: ContinuityCheck,
+        continuity: WatchContinuityCheck,
         start: IngestStart,
-        end: LogEnd,
-    ) -> Follower {
-        Follower {
-            connected: self,
+        end: ChangeLogEnd,
+    ) -> ChangeFeedFollower {
+        ChangeFeedFollower {
+            connection: self,
             backlog,
             continuity,
             batch: WatchBatch::new(start),
@@ -156,7 +157,7 @@ impl FollowerConnection {
             has_leader: true,
             failed_lease_lookup: None,
             is_disconnected: false,
-            taken: IngestSummary::default(),
+            summary: IngestSummary::default(),
         }
     }
 }
@@ -179,12 +180,12 @@ fn lock_writer(
 
 /// A watch that continues the log. After a canceled call, or an error other than a stalled
 /// member ([`ChangeLogError::is_stalled_member`]), only [`Self::close`] may be used.
-pub struct Follower {
-    connected: FollowerConnection,
+pub struct ChangeFeedFollower {
+    connection: ChangeFeedConnection,
     backlog: Backlog,
-    continuity: ContinuityCheck,
+    continuity: WatchContinuityCheck,
     batch: WatchBatch,
-    end: LogEnd,
+    end: ChangeLogEnd,
     /// Lag counts from here at the earliest, so that a snapshot or a merge does not count as lag.
     resumed_at: Instant,
     /// The cluster's revision when the member last rejoined it. The member may apply changes up to
@@ -196,13 +197,13 @@ pub struct Follower {
     failed_lease_lookup: Option<(Instant, String)>,
     is_disconnected: bool,
     /// The totals written since the last flush.
-    taken: IngestSummary,
+    summary: IngestSummary,
 }
 
-impl Follower {
+impl ChangeFeedFollower {
     /// Sets the key prefixes that future segments omit.
-    pub fn set_excluded_prefixes(&mut self, left_out: Option<Vec<String>>) {
-        self.connected.log.left_out = left_out;
+    pub fn set_excluded_prefixes(&mut self, prefixes: Option<Vec<String>>) {
+        self.connection.log.excluded = prefixes;
     }
 
     /// Restarts the lag timer after the caller was busy with other work.
@@ -215,7 +216,8 @@ impl Follower {
     #[must_use]
     pub fn has_unrecorded_break(&self) -> bool {
         let start = self.batch.start();
-        self.end.is_some_and(|end| end != (start.life, start.after))
+        self.end
+            .is_some_and(|end| end != (start.incarnation, start.after))
     }
 
     /// Processes incoming changes for `duration`.
@@ -238,16 +240,16 @@ impl Follower {
         if self.is_disconnected {
             return Err(WatchError::Canceled("the connection was lost".into()).into());
         }
-        let status = self.connected.member.status().await;
+        let status = self.connection.member.status().await;
         let status = status.inspect_err(|error| self.note_failure(error))?;
         self.has_leader = status.leader != 0;
         if !self.has_leader || self.live_after.is_none() {
-            let agreed = self
-                .connected
+            let committed = self
+                .connection
                 .member
                 .linearizable_revision_if_leader_known(&status)
                 .await;
-            self.live_after = agreed.inspect_err(|error| self.note_failure(error))?;
+            self.live_after = committed.inspect_err(|error| self.note_failure(error))?;
         }
         // The client reconnects transparently, so trust the status only while the watch is open.
         let revision = status.revision.max(self.live_after.unwrap_or_default());
@@ -256,7 +258,7 @@ impl Follower {
             self.process(change.ok_or(ChangeLogError::FellBehind)?)
                 .await?;
         }
-        self.connected.status = status;
+        self.connection.status = status;
         for lease in self.batch.unknown_leases() {
             self.look_up_lease(lease).await;
         }
@@ -266,7 +268,7 @@ impl Follower {
     /// Writes the processed changes to disk, and returns the totals since the last call.
     pub async fn flush(&mut self) -> Result<IngestSummary, ChangeLogError> {
         self.write().await?;
-        Ok(std::mem::take(&mut self.taken))
+        Ok(std::mem::take(&mut self.summary))
     }
 
     /// Cancels the watch, and writes the processed changes.
@@ -282,9 +284,9 @@ impl Follower {
             // A round trip delivers the cancellation. If the process exits first, etcd can count
             // the watch as `Unavailable` (gRPC: `mapRecvMsgError` in
             // `transport/handler_server.go`).
-            let _ = tokio::time::timeout(CANCEL_TIMEOUT, self.connected.member.status()).await;
+            let _ = tokio::time::timeout(CANCEL_TIMEOUT, self.connection.member.status()).await;
         }
-        Ok(self.taken)
+        Ok(self.summary)
     }
 
     async fn process(&mut self, mut change: WatchedChange) -> Result<(), ChangeLogError> {
@@ -335,13 +337,13 @@ impl Follower {
         revision: i64,
     ) -> Result<Option<Vec<u8>>, ChangeLogError> {
         while !self.is_disconnected {
-            let error = match self.connected.member.record_at(key, revision).await {
+            let error = match self.connection.member.record_at(key, revision).await {
                 Err(WatchError::Member(error)) => error,
-                found => return Ok(found?),
+                result => return Ok(result?),
             };
             self.note_failure(&error);
             // A member does not answer while it is being defragmented.
-            if !self.is_disconnected && !matches!(error, MemberError::NoAnswer { .. }) {
+            if !self.is_disconnected && !matches!(error, MemberError::Timeout { .. }) {
                 return Err(error.into());
             }
             self.check_lag()?;
@@ -352,10 +354,10 @@ impl Follower {
     /// Looks up the TTL of a lease. Failures are tolerated, because the last changes before a
     /// quorum loss matter more than a TTL.
     async fn look_up_lease(&mut self, lease: i64) {
-        let is_over = |(at, _): &mut (Instant, String)| at.elapsed() > LEASE_LOOKUP_PAUSE;
-        self.failed_lease_lookup.take_if(is_over);
+        let is_expired = |(at, _): &mut (Instant, String)| at.elapsed() > LEASE_LOOKUP_PAUSE;
+        self.failed_lease_lookup.take_if(is_expired);
         if self.has_leader && self.failed_lease_lookup.is_none() && !self.is_disconnected {
-            match self.connected.member.lease_ttl(lease).await {
+            match self.connection.member.lease_ttl(lease).await {
                 Ok(ttl_s) => self.batch.set_lease_ttl(lease, ttl_s),
                 Err(error) => self.failed_lease_lookup = Some((Instant::now(), error.to_string())),
             }
@@ -373,18 +375,18 @@ impl Follower {
                 None => "the member cannot reach its leader".into(),
             };
             let event = ChangeLogEvent::LeasesUnknown { count, problem };
-            self.connected.log.report(event);
+            self.connection.log.report(event);
         }
         let empty = WatchBatch::new(self.batch.start());
         let batch = std::mem::replace(&mut self.batch, empty);
-        let FollowerConnection {
+        let ChangeFeedConnection {
             log,
             settings,
             status,
             now,
             disk,
             ..
-        } = &self.connected;
+        } = &self.connection;
         let (log, reserve_bytes, now) = (log.clone(), settings.reserve_bytes, now());
         let (end, raft) = (self.end, (status.revision, stored_progress(status)));
         let append = move |monitor: &SharedMonitor| {
@@ -393,9 +395,9 @@ impl Follower {
         // Ignore stop signals: finishing this write saves a replay or snapshot at the next start.
         let monitor: SharedMonitor = Arc::new(NoopMonitor);
         let appended = disk.run_with_progress("writing the change log", &monitor, append);
-        let (taken, next) = appended.await??;
-        self.taken.add(&taken);
-        self.end = Some((next.life, next.after));
+        let (summary, next) = appended.await??;
+        self.summary.add(&summary);
+        self.end = Some((next.incarnation, next.after));
         self.batch = WatchBatch::new(next);
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Feeds the change log from a watch on the member.
 //!
-//! [`follower`] writes the changes, `backlog` buffers the watch, and `catch_up` fills gaps from
+//! [`follower`] writes the changes, `watch_buffer` buffers the watch, and `snapshot_catch_up` fills gaps from
 //! temporary snapshots.
 
-mod backlog;
-mod catch_up;
 pub mod follower;
 pub mod settings;
+mod snapshot_catch_up;
+mod watch_buffer;

@@ -5,7 +5,7 @@ use etcd_client::ConnectionConfig;
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, Default)]
-pub struct FollowSettings {
+pub struct ChangeFeedSettings {
     pub connection: ConnectionConfig,
     /// The member's data directory, if accessible. Used only to detect defragmentation.
     pub data_dir: Option<PathBuf>,
@@ -13,9 +13,9 @@ pub struct FollowSettings {
     pub reserve_bytes: Option<u64>,
 }
 
-impl From<BackupRunSettings> for FollowSettings {
+impl From<BackupRunSettings> for ChangeFeedSettings {
     fn from(settings: BackupRunSettings) -> Self {
-        FollowSettings {
+        ChangeFeedSettings {
             connection: settings.connection,
             data_dir: settings.data_dir,
             reserve_bytes: settings.reserve_bytes,

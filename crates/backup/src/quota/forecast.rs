@@ -24,10 +24,10 @@ const DAY_S: u64 = 24 * 3600;
 /// Forecasts when etcd will be full. Returns `None` if it is not growing, is already full, or is
 /// below half of its quota.
 ///
-/// `counted` holds the daily live sizes, oldest first. `bytes` is the current file size.
+/// `samples` holds the daily live sizes, oldest first. `bytes` is the current file size.
 #[must_use]
 pub fn forecast(
-    counted: &[Timestamped<ResourceSizes>],
+    samples: &[Timestamped<ResourceSizes>],
     bytes: u64,
     space: &QuotaUsage,
     now: Timestamp,
@@ -36,19 +36,19 @@ pub fn forecast(
     if space.full || bytes < quota / 2 {
         return None;
     }
-    let newest = counted.last()?;
+    let newest = samples.last()?;
     // Stale measurements do not show whether the database is still growing.
     if now.duration_since(newest.at) > DAY * 2 {
         return None;
     }
-    let days = DailySizes { counted, quota };
+    let days = DailySizes { samples, quota };
     let growths = WINDOW_DAYS.into_iter().filter_map(|span| {
         let per_day = days.growth(span, 0)?.min(days.growth(2 * span, span)?);
         Some((per_day, span))
     });
     let (per_day, span) = growths.max().filter(|(per_day, _)| *per_day > 0)?;
-    let left = quota.saturating_sub(space.defragmented_bytes);
-    let seconds = u128::from(left) * u128::from(DAY_S) / u128::from(per_day);
+    let free_bytes = quota.saturating_sub(space.defragmented_bytes);
+    let seconds = u128::from(free_bytes) * u128::from(DAY_S) / u128::from(per_day);
     let seconds = i64::try_from(seconds).ok()?;
     if seconds > i64::try_from(MAX_FORECAST_DAYS * DAY_S).ok()? {
         return None;
@@ -64,49 +64,55 @@ pub fn forecast(
 }
 
 struct DailySizes<'s> {
-    counted: &'s [Timestamped<ResourceSizes>],
+    samples: &'s [Timestamped<ResourceSizes>],
     quota: u64,
 }
 
 impl DailySizes<'_> {
     /// Returns the latest measurement that is at least `days` old.
     fn ago(&self, days: i32) -> Option<&Timestamped<ResourceSizes>> {
-        let latest = self.counted.last()?.at.checked_sub(DAY * days).ok()?;
+        let latest = self.samples.last()?.at.checked_sub(DAY * days).ok()?;
         let latest = latest.checked_add(SLACK).ok()?;
-        self.counted.iter().rfind(|one| one.at <= latest)
+        self.samples.iter().rfind(|sample| sample.at <= latest)
     }
 
     /// Returns the growth above the earlier peak, in bytes per day, from `from` to `to` days ago.
     fn growth(&self, from: i32, to: i32) -> Option<u64> {
         let (from, to) = (self.ago(from)?, self.ago(to)?);
         let since = to.at.checked_sub(PEAK_LOOKBACK).ok()?;
-        let earlier = self.counted.iter().rev().filter(|one| one.at < from.at);
-        let earlier = earlier.take_while(|one| {
+        let earlier = self
+            .samples
+            .iter()
+            .rev()
+            .filter(|sample| sample.at < from.at);
+        let earlier = earlier.take_while(|sample| {
             // A peak that filled the database is not a safe baseline.
-            since <= one.at && !is_full(estimate_disk_bytes(one.what.total()), self.quota)
+            since <= sample.at && !is_full(estimate_disk_bytes(sample.what.total()), self.quota)
         });
         let size = estimate_disk_bytes(to.what.total());
         let earlier: Vec<_> = earlier
-            .map(|one| estimate_disk_bytes(one.what.total()))
+            .map(|sample| estimate_disk_bytes(sample.what.total()))
             .collect();
         // A single drop from this size is a cleanup, not fluctuation.
-        let levels = earlier.chunk_by(|one, next| (*one >= size) == (*next >= size));
-        let is_high = |level: &&[u64]| level.first().is_some_and(|one| *one >= size);
-        let is_breathing = levels.filter(is_high).count() > 1;
-        let known = earlier.iter().copied();
-        let known = known.take_while(|one| is_breathing || *one < size);
-        let most = known
+        let levels = earlier.chunk_by(|sample, next| (*sample >= size) == (*next >= size));
+        let is_high = |level: &&[u64]| level.first().is_some_and(|sample| *sample >= size);
+        let is_fluctuating = levels.filter(is_high).count() > 1;
+        let baseline = earlier.iter().copied();
+        let baseline = baseline.take_while(|sample| is_fluctuating || *sample < size);
+        let peak = baseline
             .chain([estimate_disk_bytes(from.what.total())])
             .max()?;
-        per_day(size.saturating_sub(most), from.at, to.at)
+        per_day(size.saturating_sub(peak), from.at, to.at)
     }
 
     /// Returns the resource that grew most in `days`, its size, and its growth in bytes per day.
     fn fastest_growing_resource(&self, days: i32) -> Option<(String, ResourceSize, u64)> {
-        let (from, to) = (self.ago(days)?, self.counted.last()?);
+        let (from, to) = (self.ago(days)?, self.samples.last()?);
         let grown = to.what.resources.iter().map(|(name, size)| {
-            let had = from.what.resources.get(name);
-            let grown = size.bytes.saturating_sub(had.map_or(0, |had| had.bytes));
+            let before = from.what.resources.get(name);
+            let grown = size
+                .bytes
+                .saturating_sub(before.map_or(0, |before| before.bytes));
             (grown, name, size)
         });
         let (grown, name, size) = grown.max_by_key(|(grown, ..)| *grown)?;

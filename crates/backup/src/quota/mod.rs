@@ -27,30 +27,30 @@ pub(super) struct MemberQuotas {
 }
 
 impl MemberQuotas {
-    /// Queries all members. `connection` points to the member whose status is `own`.
+    /// Queries all members. `connection` points to the member whose status is `status`.
     pub(super) async fn query(
         connection: ConnectionConfig,
         metrics_urls: Vec<String>,
-        own: MemberStatus,
+        status: MemberStatus,
         peers: Vec<MemberListEntry>,
     ) -> Self {
-        let mut asked = JoinSet::new();
-        let others = peers.into_iter().filter(|peer| peer.id != own.member_id);
+        let mut queries = JoinSet::new();
+        let others = peers.into_iter().filter(|peer| peer.id != status.member_id);
         // A member that has never started has no client URLs and no database.
         let others = others.filter(|peer| !peer.client_urls.is_empty());
         for peer in others.take(MAX_MEMBERS) {
             let (connection, urls) = (connection.clone(), metrics_urls.clone());
-            asked.spawn(with_timeout(async move {
+            queries.spawn(with_timeout(async move {
                 peer_quota(&peer, &connection, &urls).await
             }));
         }
-        asked.spawn(with_timeout(async move {
-            local_quota(&own, &connection, &metrics_urls).await
+        queries.spawn(with_timeout(async move {
+            local_quota(&status, &connection, &metrics_urls).await
         }));
-        let all = asked.join_all().await;
+        let quotas = queries.join_all().await;
         MemberQuotas {
-            smallest_bytes: all.iter().flatten().min().copied(),
-            unknown: all.iter().filter(|quota| quota.is_none()).count() as u64,
+            smallest_bytes: quotas.iter().flatten().min().copied(),
+            unknown: quotas.iter().filter(|quota| quota.is_none()).count() as u64,
         }
     }
 
@@ -67,14 +67,14 @@ impl MemberQuotas {
         space.quota_bytes = self.smallest_bytes;
         space.unknown_quotas = self.unknown;
         // An unreadable logbook was already reported when the resource sizes were counted.
-        let reading = move || logbook.sizes(now).unwrap_or_default();
-        let counted = disk.run("reading the logbook", reading).await;
-        space.forecast = forecast(&counted.unwrap_or_default(), bytes, space, now);
+        let read = move || logbook.sizes(now).unwrap_or_default();
+        let samples = disk.run("reading the logbook", read).await;
+        space.forecast = forecast(&samples.unwrap_or_default(), bytes, space, now);
     }
 }
 
-async fn with_timeout(asking: impl Future<Output = Option<u64>>) -> Option<u64> {
-    tokio::time::timeout(QUERY_TIMEOUT, asking)
+async fn with_timeout(query: impl Future<Output = Option<u64>>) -> Option<u64> {
+    tokio::time::timeout(QUERY_TIMEOUT, query)
         .await
         .ok()
         .flatten()
@@ -82,13 +82,13 @@ async fn with_timeout(asking: impl Future<Output = Option<u64>>) -> Option<u64> 
 
 async fn peer_quota(
     peer: &MemberListEntry,
-    own: &ConnectionConfig,
+    local: &ConnectionConfig,
     metrics_urls: &[String],
 ) -> Option<u64> {
     for url in &peer.client_urls {
         let connection = ConnectionConfig {
             endpoint: url.clone(),
-            ..own.clone()
+            ..local.clone()
         };
         let metrics = peer_metrics(&connection, metrics_urls, peer.id).await;
         if metrics.quota_bytes.is_some() {

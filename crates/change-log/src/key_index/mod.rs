@@ -7,11 +7,11 @@
 
 pub(crate) mod table;
 
-pub use table::{KeyIndexError, KeyIndexTable, NewestRecord};
+pub use table::{KeyIndexError, KeyIndexTable, KeyIndexValue};
 
 use crate::LogPosition;
 use crate::segment_name::IncarnationId;
-use etcd_file::{Scratch, ScratchSource};
+use etcd_file::{ScratchFileFactory, ScratchStorage};
 use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
 use table::{Entry, Header, hash};
@@ -23,7 +23,7 @@ const MIN_RECENT: usize = 1 << 14;
 /// The newest revision of every key, up to some position.
 pub struct KeyIndex<'f> {
     base: KeyIndexTable<'f>,
-    recent: HashMap<u64, NewestRecord>,
+    recent: HashMap<u64, KeyIndexValue>,
     header: Header,
     /// Whether `base` has been replaced by a temporary file.
     is_spilled: bool,
@@ -35,29 +35,31 @@ impl<'f> KeyIndex<'f> {
         base: KeyIndexTable<'f>,
         recent: Option<KeyIndexTable<'_>>,
     ) -> Result<Self, KeyIndexError> {
-        let mut places = KeyIndex {
+        let mut index = KeyIndex {
             header: base.header,
             recent: HashMap::new(),
             base,
             is_spilled: false,
         };
         let is_newer = |recent: &KeyIndexTable<'_>| {
-            let (own, its) = (places.header, recent.header);
-            (own.life, own.secret) == (its.life, its.secret) && own.up_to <= its.up_to
+            let (base_header, recent_header) = (index.header, recent.header);
+            (base_header.incarnation, base_header.secret)
+                == (recent_header.incarnation, recent_header.secret)
+                && base_header.up_to <= recent_header.up_to
         };
         if let Some(recent) = recent.filter(is_newer) {
-            places.header = recent.header;
+            index.header = recent.header;
             recent.for_each(&mut |entry| {
-                places.recent.insert(entry.hash, entry.place);
+                index.recent.insert(entry.hash, entry.newest);
                 Ok(())
             })?;
         }
-        Ok(places)
+        Ok(index)
     }
 
     #[must_use]
-    pub fn life(&self) -> IncarnationId {
-        self.header.life
+    pub fn incarnation(&self) -> IncarnationId {
+        self.header.incarnation
     }
 
     /// Returns the position up to which all records are indexed.
@@ -68,18 +70,18 @@ impl<'f> KeyIndex<'f> {
 
     /// Looks up a key's newest record. Hashes can collide, so the caller must check the record's
     /// key.
-    pub fn get(&self, key: &[u8]) -> Result<Option<NewestRecord>, KeyIndexError> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<KeyIndexValue>, KeyIndexError> {
         let hash = hash(self.header.secret, key);
         match self.recent.get(&hash) {
-            Some(place) => Ok(Some(*place)),
+            Some(newest) => Ok(Some(*newest)),
             None => self.base.get(hash),
         }
     }
 
     /// Indexes a record, which must be newer than all previous records of its key.
-    pub(crate) fn set(&mut self, key: &[u8], place: NewestRecord) {
-        self.recent.insert(hash(self.header.secret, key), place);
-        self.header.up_to = self.header.up_to.max(LogPosition::at(place.revision));
+    pub(crate) fn set(&mut self, key: &[u8], newest: KeyIndexValue) {
+        self.recent.insert(hash(self.header.secret, key), newest);
+        self.header.up_to = self.header.up_to.max(LogPosition::at(newest.revision));
     }
 
     pub(crate) fn set_up_to(&mut self, up_to: LogPosition) {
@@ -89,7 +91,7 @@ impl<'f> KeyIndex<'f> {
     /// Merges the changed entries into a temporary table once there are too many to keep in memory.
     pub(crate) fn limit_memory(
         &mut self,
-        scratch: &dyn ScratchSource,
+        scratch: &dyn ScratchFileFactory,
     ) -> Result<(), KeyIndexError> {
         if self.recent.len() <= MAX_RECENT {
             return Ok(());
@@ -108,16 +110,16 @@ impl<'f> KeyIndex<'f> {
     /// Returns whether enough has changed that the base table should be rewritten.
     #[must_use]
     pub fn needs_rewrite(&self) -> bool {
-        let part = (self.base.entries() / 8) as usize;
-        self.is_spilled || self.recent.len() > part.clamp(MIN_RECENT, MAX_RECENT)
+        let threshold = (self.base.entries() / 8) as usize;
+        self.is_spilled || self.recent.len() > threshold.clamp(MIN_RECENT, MAX_RECENT)
     }
 
     fn recent_entries(&self) -> Vec<Entry> {
         let entries = self.recent.iter();
         let mut entries: Vec<_> = entries
-            .map(|(hash, place)| Entry {
+            .map(|(hash, newest)| Entry {
                 hash: *hash,
-                place: *place,
+                newest: *newest,
             })
             .collect();
         entries.sort_unstable_by_key(|entry| entry.hash);
@@ -138,7 +140,7 @@ impl<'f> KeyIndex<'f> {
         let header = out.write_all(&self.header.to_bytes());
         header.map_err(KeyIndexError::Write)?;
         let mut write = |entry: Entry| {
-            if entry.place.is_deletion {
+            if entry.newest.is_deletion {
                 Ok(())
             } else {
                 out.write_all(&entry.to_bytes())
@@ -160,7 +162,7 @@ impl<'f> KeyIndex<'f> {
     }
 }
 
-struct Appender<'s>(&'s mut dyn Scratch);
+struct Appender<'s>(&'s mut dyn ScratchStorage);
 
 impl Write for Appender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -195,7 +197,7 @@ mod tests {
 
     fn empty_index() -> KeyIndex<'static> {
         let header = Header {
-            life: IncarnationId {
+            incarnation: IncarnationId {
                 number: 1,
                 cluster_id: 7,
             },
@@ -208,38 +210,38 @@ mod tests {
 
     #[test]
     fn memory_stays_bounded_however_many_keys_change() {
-        let mut places = empty_index();
-        let scratch = || Ok(Box::new(Vec::new()) as Box<dyn Scratch>);
-        let place = |main| NewestRecord {
+        let mut index = empty_index();
+        let scratch = || Ok(Box::new(Vec::new()) as Box<dyn ScratchStorage>);
+        let newest = |main| KeyIndexValue {
             revision: etcd_file::mvcc::Revision { main, sub: 0 },
             is_deletion: false,
         };
         let keys = MAX_RECENT as i64 + 100;
         for number in 2..keys {
-            places.set(&number.to_be_bytes(), place(number));
-            places.limit_memory(&scratch).unwrap();
-            assert!(places.recent.len() <= MAX_RECENT);
+            index.set(&number.to_be_bytes(), newest(number));
+            index.limit_memory(&scratch).unwrap();
+            assert!(index.recent.len() <= MAX_RECENT);
         }
         for number in [2, keys / 2, keys - 1] {
-            let found = places.get(&number.to_be_bytes()).unwrap();
-            assert_eq!(found, Some(place(number)));
+            let found = index.get(&number.to_be_bytes()).unwrap();
+            assert_eq!(found, Some(newest(number)));
         }
         // The remaining entries are relative to the temporary table, not the one on disk.
-        assert!(places.needs_rewrite());
+        assert!(index.needs_rewrite());
     }
 
     #[test]
     fn full_disk_is_not_reported_as_corruption() {
-        let mut places = empty_index();
-        let place = NewestRecord {
+        let mut index = empty_index();
+        let newest = KeyIndexValue {
             revision: etcd_file::mvcc::Revision { main: 2, sub: 0 },
             is_deletion: false,
         };
-        places.set(b"key", place);
+        index.set(b"key", newest);
         for bytes in [0, 70] {
-            let error = places.write_all(&mut Full(bytes)).unwrap_err();
+            let error = index.write_all(&mut Full(bytes)).unwrap_err();
             assert!(matches!(error, KeyIndexError::Write(_)), "{error}");
         }
-        places.write_all(&mut Full(84)).unwrap();
+        index.write_all(&mut Full(84)).unwrap();
     }
 }

@@ -15,7 +15,7 @@ const ENTRIES_PER_READ: usize = 3200;
 
 /// Identifies the newest record of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct NewestRecord {
+pub struct KeyIndexValue {
     pub revision: Revision,
     pub is_deletion: bool,
 }
@@ -34,7 +34,7 @@ pub enum KeyIndexError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) life: IncarnationId,
+    pub(crate) incarnation: IncarnationId,
     pub(crate) up_to: LogPosition,
     pub(crate) secret: [u64; 2],
 }
@@ -43,8 +43,8 @@ impl Header {
     pub(crate) fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let last = self.up_to.revision();
         let numbers = [
-            self.life.number,
-            self.life.cluster_id,
+            self.incarnation.number,
+            self.incarnation.cluster_id,
             last.main.cast_unsigned(),
             last.sub.cast_unsigned(),
             self.secret[0],
@@ -60,7 +60,7 @@ impl Header {
         let (numbers, _) = bytes.as_chunks::<8>();
         let number = |index: usize| numbers.get(index).map(|bytes| u64::from_le_bytes(*bytes));
         let header = Header {
-            life: IncarnationId {
+            incarnation: IncarnationId {
                 number: number(1)?,
                 cluster_id: number(2)?,
             },
@@ -86,13 +86,13 @@ pub(crate) fn hash(secret: [u64; 2], key: &[u8]) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) hash: u64,
-    pub(crate) place: NewestRecord,
+    pub(crate) newest: KeyIndexValue,
 }
 
 impl Entry {
     pub(crate) fn to_bytes(self) -> [u8; ENTRY_BYTES] {
-        let Revision { main, sub } = self.place.revision;
-        let main = main.cast_unsigned() << 1 | u64::from(self.place.is_deletion);
+        let Revision { main, sub } = self.newest.revision;
+        let main = main.cast_unsigned() << 1 | u64::from(self.newest.is_deletion);
         // No transaction has this many changes.
         let sub = u32::try_from(sub).unwrap_or(u32::MAX);
         let mut bytes = [0; ENTRY_BYTES];
@@ -101,8 +101,8 @@ impl Entry {
             &main.to_le_bytes(),
             &sub.to_le_bytes(),
         ];
-        for (place, byte) in bytes.iter_mut().zip(parts.concat()) {
-            *place = byte;
+        for (slot, byte) in bytes.iter_mut().zip(parts.concat()) {
+            *slot = byte;
         }
         bytes
     }
@@ -114,7 +114,7 @@ impl Entry {
         let main = u64::from_le_bytes(*main);
         Entry {
             hash: u64::from_le_bytes(*hash),
-            place: NewestRecord {
+            newest: KeyIndexValue {
                 revision: Revision {
                     main: (main >> 1).cast_signed(),
                     sub: i64::from(u32::from_le_bytes(*sub)),
@@ -155,7 +155,7 @@ impl<'f> KeyIndexTable<'f> {
             .read_exact_at(buf, HEADER_BYTES as u64 + first * ENTRY_BYTES as u64)
     }
 
-    pub(crate) fn get(&self, hash: u64) -> Result<Option<NewestRecord>, KeyIndexError> {
+    pub(crate) fn get(&self, hash: u64) -> Result<Option<KeyIndexValue>, KeyIndexError> {
         let (mut low, mut high) = (0, self.entries);
         let mut bytes = [0; ENTRY_BYTES];
         while low < high {
@@ -164,7 +164,7 @@ impl<'f> KeyIndexTable<'f> {
             let entry = Entry::from_bytes(&bytes);
             match entry.hash.cmp(&hash) {
                 std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return Ok(Some(entry.place)),
+                std::cmp::Ordering::Equal => return Ok(Some(entry.newest)),
                 std::cmp::Ordering::Greater => high = middle,
             }
         }

@@ -88,7 +88,7 @@ fn cpu_ms() -> f64 {
 }
 
 #[test]
-#[ignore = "measures, and takes some minutes; run it with --release --nocapture"]
+#[ignore = "benchmark that takes several minutes; run with --release --nocapture"]
 fn measure_an_hour_with_a_hundred_nodes() {
     let (mut store, mut log) = (MvccModel::default(), Log::default());
     let mut read_ms = Vec::new();

@@ -3,10 +3,10 @@
 
 use change_log::key_index::{KeyIndex, KeyIndexTable};
 use change_log::{
-    IngestStart, Segment, SegmentHeader, SegmentName, SegmentOptions, SourceDatabase,
+    IngestStart, Segment, SegmentHeader, SegmentName, SegmentWriteOptions, SourceDatabase,
     build_key_index, merge,
 };
-use etcd_file::{ReadAt, Scratch};
+use etcd_file::{ReadAt, ScratchStorage};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -167,7 +167,7 @@ pub(crate) struct Log {
     pub(crate) cluster_id: u64,
 }
 
-fn scratch() -> std::io::Result<Box<dyn Scratch>> {
+fn scratch() -> std::io::Result<Box<dyn ScratchStorage>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
@@ -211,7 +211,7 @@ impl Log {
             let mut all = Vec::new();
             build_key_index(
                 &database,
-                start.life,
+                start.incarnation,
                 start.after,
                 [1, 2],
                 &scratch,
@@ -224,8 +224,8 @@ impl Log {
         let mut places = KeyIndex::open(table(&all), recent.as_deref().map(table)).unwrap();
         self.reads += 1;
         let now = Timestamp::from_second(1_800_000_000 + self.reads * 60).unwrap();
-        let writing = SegmentOptions {
-            left_out: &[],
+        let writing = SegmentWriteOptions {
+            excluded: &[],
             level: 1,
         };
         let mut files: Vec<std::rc::Rc<std::cell::RefCell<Vec<u8>>>> = Vec::new();

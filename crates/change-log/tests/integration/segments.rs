@@ -99,21 +99,37 @@ fn reset_or_diverged_cluster_starts_a_new_incarnation() {
         )
         .unwrap()
     };
-    assert_eq!(start(&cluster, 0).life.number, 1);
+    assert_eq!(start(&cluster, 0).incarnation.number, 1);
     cluster.put(b"more", b"");
     cluster.compact(cluster.revision - 1);
-    assert_eq!(start(&cluster, 0).life.number, 1, "it continues");
-    assert_eq!(start(&cluster, 7).life.number, 2, "another cluster ID");
-    assert_eq!(start(&Cluster::default(), 0).life.number, 2, "emptied");
+    assert_eq!(start(&cluster, 0).incarnation.number, 1, "it continues");
+    assert_eq!(
+        start(&cluster, 7).incarnation.number,
+        2,
+        "another cluster ID"
+    );
+    assert_eq!(
+        start(&Cluster::default(), 0).incarnation.number,
+        2,
+        "emptied"
+    );
     // A cluster that was restored from a backup and then diverged.
     let (mut restored, _) = logged();
     restored.put(b"other", b"");
-    assert_eq!(start(&restored, 0).life.number, 1, "the same up to here");
+    assert_eq!(
+        start(&restored, 0).incarnation.number,
+        1,
+        "the same up to here"
+    );
     let mut restored = Cluster::default();
     while restored.revision < cluster.revision + 5 {
         restored.put(b"other", b"value");
     }
-    assert_eq!(start(&restored, 0).life.number, 2, "another record there");
+    assert_eq!(
+        start(&restored, 0).incarnation.number,
+        2,
+        "another record there"
+    );
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use change_log::key_index::{KeyIndex, KeyIndexTable};
 use change_log::{
-    ContinuityCheck, IngestStart, LogHistory, RaftProgress, Segment, SegmentOptions,
-    SourceDatabase, WatchBatch, WatchResponse, WatchedChange, build_key_index,
+    IngestStart, LogHistory, RaftProgress, Segment, SegmentWriteOptions, SourceDatabase,
+    WatchBatch, WatchContinuityCheck, WatchResponse, WatchedChange, build_key_index,
 };
-use etcd_file::Scratch;
+use etcd_file::ScratchStorage;
 use jiff::Timestamp;
 use proptest::prelude::*;
 use std::ops::ControlFlow;
@@ -42,12 +42,12 @@ fn empty_log() -> (IngestStart, KeyIndex<'static>) {
     );
     let database = SourceDatabase::open(&file).unwrap();
     let start = IngestStart::for_database(&database, 7, None).unwrap();
-    let scratch = || Ok(Box::new(Vec::new()) as Box<dyn Scratch>);
+    let scratch = || Ok(Box::new(Vec::new()) as Box<dyn ScratchStorage>);
     let (mut table, mut go_on) = (Vec::new(), |_| ControlFlow::Continue(()));
-    let (life, after) = (start.life, start.after);
+    let (incarnation, after) = (start.incarnation, start.after);
     build_key_index(
         &database,
-        life,
+        incarnation,
         after,
         [1, 2],
         &scratch,
@@ -73,7 +73,7 @@ proptest! {
             for (sub, change) in changes(index as i64 + 2, keys, at(now)).iter().enumerate() {
                 batch.push(change, None).unwrap();
                 if sub == cut_after || change.ends_revision && index + 1 == steps.len() {
-                    let writing = SegmentOptions { left_out: &[], level: 1 };
+                    let writing = SegmentWriteOptions { excluded: &[], level: 1 };
                     let mut file = Vec::new();
                     let raft = (0, RaftProgress::default());
                     let head = batch.write(raft, &mut places, writing, &mut file).unwrap();
@@ -108,7 +108,7 @@ proptest! {
         let all: Vec<_> = revisions.flat_map(|(keys, main)| changes(main, *keys, at(0))).collect();
         let mut delivered = all.clone();
         delivered.remove(lost.index(all.len()));
-        let mut continuity = ContinuityCheck::after_snapshot(snapshot);
+        let mut continuity = WatchContinuityCheck::after_snapshot(snapshot);
         let results = delivered.iter().map_while(|one| Some((one, continuity.accept(one).ok()?)));
         let accepted: Vec<_> = results.filter_map(|(one, is_new)| is_new.then_some(one)).collect();
         let new = all.iter().filter(|one| one.revision.main > snapshot);

@@ -4,7 +4,7 @@
 pub mod placement;
 pub mod tiered_retention;
 
-use kubernetes_objects::selection::key_prefixes_for_kinds;
+use kubernetes_objects::object_selection::key_prefixes_for_kinds;
 use policy::metadata::SnapshotSource;
 use policy::schedule::defrag_window::DefragWindow;
 use std::collections::BTreeMap;

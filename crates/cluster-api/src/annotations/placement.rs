@@ -69,7 +69,7 @@ impl fmt::Display for StorageMode {
 
 /// How backup servers are deployed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum ServerDeployment {
+pub enum ServerDeploymentMode {
     #[default]
     DaemonSet,
     /// Containers that an administrator has added to etcd's static pods.
@@ -78,20 +78,20 @@ pub enum ServerDeployment {
 
 /// The parsed placement annotations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct BackupPlacement {
+pub struct PlacementAnnotations {
     pub storage: Option<StorageMode>,
     /// `None` selects the default StorageClass.
     pub storage_class: Option<String>,
     pub volume_size: Option<String>,
-    pub servers: ServerDeployment,
+    pub servers: ServerDeploymentMode,
 }
 
-impl BackupPlacement {
+impl PlacementAnnotations {
     pub fn from_annotations(
         annotations: &BTreeMap<String, String>,
     ) -> Result<Self, InvalidSetting> {
         let servers = parse_annotation(annotations, SERVERS, parse_servers)?;
-        Ok(BackupPlacement {
+        Ok(PlacementAnnotations {
             storage: parse_annotation(annotations, STORAGE, StorageMode::parse)?,
             storage_class: parse_annotation(annotations, STORAGE_CLASS, parse_storage_class)?,
             volume_size: parse_annotation(annotations, VOLUME_SIZE, parse_volume_size)?,
@@ -108,10 +108,10 @@ pub fn has_server_pods(annotations: &BTreeMap<String, String>) -> bool {
         .is_none_or(|servers| servers != SIDECAR)
 }
 
-fn parse_servers(text: &str) -> Result<ServerDeployment, InvalidSetting> {
+fn parse_servers(text: &str) -> Result<ServerDeploymentMode, InvalidSetting> {
     match text {
-        "daemon-set" => Ok(ServerDeployment::DaemonSet),
-        SIDECAR => Ok(ServerDeployment::Sidecar),
+        "daemon-set" => Ok(ServerDeploymentMode::DaemonSet),
+        SIDECAR => Ok(ServerDeploymentMode::Sidecar),
         _ => Err(InvalidSetting(format!(
             "unknown value {:?}: use daemon-set or sidecar",
             truncate(text)
@@ -152,7 +152,7 @@ fn parse_volume_size(text: &str) -> Result<String, InvalidSetting> {
 
 /// The properties of the cluster that decide whether backup volumes are provisioned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClusterEnvironment {
+pub struct ClusterStorageInfo {
     /// OpenShift's infrastructure type, or `None` on other distributions.
     pub infrastructure: Option<String>,
     /// Whether OpenShift reports a single-node control plane.
@@ -174,7 +174,7 @@ const NO_CLOUD: [&str; 7] = [
 
 /// Whether each node gets a backup volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum VolumeDecision {
+pub enum BackupVolumeDecision {
     /// No volumes, with the reason.
     None(String),
     /// Volumes of this StorageClass.
@@ -183,13 +183,13 @@ pub enum VolumeDecision {
 
 /// Decides whether to provision volumes. Fails if [`StorageMode::Pvc`] has no StorageClass to use.
 pub fn decide_volumes(
-    wish: StorageMode,
+    mode: StorageMode,
     class: Option<&str>,
-    around: &ClusterEnvironment,
-) -> Result<VolumeDecision, InvalidSetting> {
-    let class = class.or(around.default_class.as_deref());
-    let none = |why: &str| Ok(VolumeDecision::None(why.into()));
-    match wish {
+    cluster: &ClusterStorageInfo,
+) -> Result<BackupVolumeDecision, InvalidSetting> {
+    let class = class.or(cluster.default_class.as_deref());
+    let none = |reason: &str| Ok(BackupVolumeDecision::None(reason.into()));
+    match mode {
         StorageMode::Auto => {
             none("backup volumes are disabled: storage type auto uses the nodes' local disks")
         }
@@ -197,13 +197,13 @@ pub fn decide_volumes(
             none("backup volumes are disabled: storage type hostPath uses the nodes' local disks")
         }
         StorageMode::Pvc => match class {
-            Some(class) => Ok(VolumeDecision::Class(class.into())),
+            Some(class) => Ok(BackupVolumeDecision::Class(class.into())),
             None => Err(InvalidSetting(format!(
                 "cannot provision backup volumes: the cluster has no default StorageClass. \
                  Specify a StorageClass with the {STORAGE_CLASS} annotation"
             ))),
         },
-        StorageMode::AutoPvc => match (&around.infrastructure, class) {
+        StorageMode::AutoPvc => match (&cluster.infrastructure, class) {
             (None, _) => none(
                 "backup volumes are disabled: storage type auto-pvc requires OpenShift on a \
                  cloud platform",
@@ -211,7 +211,7 @@ pub fn decide_volumes(
             (Some(kind), _) if NO_CLOUD.contains(&kind.as_str()) => {
                 none("backup volumes are disabled: storage type auto-pvc requires a cloud platform")
             }
-            (Some(_), _) if around.single_node => none(
+            (Some(_), _) if cluster.single_node => none(
                 "backup volumes are disabled: storage type auto-pvc requires more than one \
                  control-plane node",
             ),
@@ -219,7 +219,7 @@ pub fn decide_volumes(
                 "backup volumes are disabled: storage type auto-pvc requires a default \
                  StorageClass",
             ),
-            (Some(_), Some(class)) => Ok(VolumeDecision::Class(class.into())),
+            (Some(_), Some(class)) => Ok(BackupVolumeDecision::Class(class.into())),
         },
     }
 }
@@ -228,9 +228,9 @@ pub fn decide_volumes(
 mod tests {
     use super::*;
 
-    fn read(pairs: &[(&str, &str)]) -> Result<BackupPlacement, InvalidSetting> {
+    fn read(pairs: &[(&str, &str)]) -> Result<PlacementAnnotations, InvalidSetting> {
         let own = |(key, value): &(&str, &str)| (key.to_string(), value.to_string());
-        BackupPlacement::from_annotations(&pairs.iter().map(own).collect())
+        PlacementAnnotations::from_annotations(&pairs.iter().map(own).collect())
     }
 
     #[test]
@@ -244,14 +244,14 @@ mod tests {
         .unwrap();
         assert_eq!(
             all,
-            BackupPlacement {
+            PlacementAnnotations {
                 storage: Some(StorageMode::Pvc),
                 storage_class: Some("fast".into()),
                 volume_size: Some("5Gi".into()),
-                servers: ServerDeployment::Sidecar,
+                servers: ServerDeploymentMode::Sidecar,
             }
         );
-        assert_eq!(read(&[]).unwrap(), BackupPlacement::default());
+        assert_eq!(read(&[]).unwrap(), PlacementAnnotations::default());
         for (key, values, expected) in [
             (
                 STORAGE,
@@ -286,17 +286,17 @@ mod tests {
 
     #[test]
     fn auto_pvc_requires_cloud_and_default_class() {
-        let cloud = ClusterEnvironment {
+        let cloud = ClusterStorageInfo {
             infrastructure: Some("AWS".into()),
             single_node: false,
             default_class: Some("gp3".into()),
         };
-        let with = |change: &dyn Fn(&mut ClusterEnvironment)| {
-            let mut around = cloud.clone();
-            change(&mut around);
-            around
+        let with = |change: &dyn Fn(&mut ClusterStorageInfo)| {
+            let mut cluster = cloud.clone();
+            change(&mut cluster);
+            cluster
         };
-        let class = |name: &str| Ok(VolumeDecision::Class(name.into()));
+        let class = |name: &str| Ok(BackupVolumeDecision::Class(name.into()));
         assert_eq!(
             decide_volumes(StorageMode::AutoPvc, None, &cloud),
             class("gp3")
@@ -306,25 +306,31 @@ mod tests {
             class("io2")
         );
         assert_eq!(decide_volumes(StorageMode::Pvc, None, &cloud), class("gp3"));
-        let plain = ClusterEnvironment::default();
+        let plain = ClusterStorageInfo::default();
         assert_eq!(
             decide_volumes(StorageMode::Pvc, Some("local"), &plain),
             class("local")
         );
         assert!(decide_volumes(StorageMode::Pvc, None, &plain).is_err());
-        for around in [
+        for cluster in [
             plain.clone(),
-            with(&|around| around.infrastructure = Some("BareMetal".into())),
-            with(&|around| around.infrastructure = Some("None".into())),
-            with(&|around| around.single_node = true),
-            with(&|around| around.default_class = None),
+            with(&|cluster| cluster.infrastructure = Some("BareMetal".into())),
+            with(&|cluster| cluster.infrastructure = Some("None".into())),
+            with(&|cluster| cluster.single_node = true),
+            with(&|cluster| cluster.default_class = None),
         ] {
-            let decided = decide_volumes(StorageMode::AutoPvc, None, &around);
-            assert!(matches!(decided, Ok(VolumeDecision::None(_))), "{around:?}");
+            let decided = decide_volumes(StorageMode::AutoPvc, None, &cluster);
+            assert!(
+                matches!(decided, Ok(BackupVolumeDecision::None(_))),
+                "{cluster:?}"
+            );
         }
-        for wish in [StorageMode::Auto, StorageMode::HostPath] {
-            let decided = decide_volumes(wish, Some("gp3"), &cloud);
-            assert!(matches!(decided, Ok(VolumeDecision::None(_))), "{wish}");
+        for mode in [StorageMode::Auto, StorageMode::HostPath] {
+            let decided = decide_volumes(mode, Some("gp3"), &cloud);
+            assert!(
+                matches!(decided, Ok(BackupVolumeDecision::None(_))),
+                "{mode}"
+            );
         }
     }
 }

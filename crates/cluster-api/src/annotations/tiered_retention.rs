@@ -1,7 +1,7 @@
 //! Parses the `Backup/default` annotations for tiered retention.
 
 use super::{InvalidSetting, truncate};
-use policy::retention::tiers::{MAX_PERIODS, TieredRetention};
+use policy::retention::tiers::{MAX_PERIODS, TieredRetentionSettings};
 use std::collections::BTreeMap;
 
 /// Annotation: the number of hours whose first backup is retained.
@@ -11,8 +11,8 @@ pub const KEEP_DAILY: &str = "lifeboat.etcd.io/keep-daily";
 
 pub fn parse_tiered_retention(
     annotations: &BTreeMap<String, String>,
-) -> Result<TieredRetention, InvalidSetting> {
-    let of = |key: &str| {
+) -> Result<TieredRetentionSettings, InvalidSetting> {
+    let parse_count = |key: &str| {
         let Some(text) = annotations.get(key) else {
             return Ok(None);
         };
@@ -25,16 +25,16 @@ pub fn parse_tiered_retention(
             ))
         })
     };
-    Ok(TieredRetention::Kept {
-        hourly: of(KEEP_HOURLY)?,
-        daily: of(KEEP_DAILY)?,
+    Ok(TieredRetentionSettings::Kept {
+        hourly: parse_count(KEEP_HOURLY)?,
+        daily: parse_count(KEEP_DAILY)?,
     })
 }
 
 /// Returns the backup server flags for these settings.
 #[must_use]
-pub fn tiered_retention_flags(history: TieredRetention) -> Vec<String> {
-    let TieredRetention::Kept { hourly, daily } = history else {
+pub fn tiered_retention_flags(retention: TieredRetentionSettings) -> Vec<String> {
+    let TieredRetentionSettings::Kept { hourly, daily } = retention else {
         return Vec::new();
     };
     let flags = [("hourly", hourly), ("daily", daily)];
@@ -46,15 +46,15 @@ pub fn tiered_retention_flags(history: TieredRetention) -> Vec<String> {
 
 /// Parses the output of [`tiered_retention_flags`].
 #[must_use]
-pub fn tiered_retention_from_flags(flags: &[String]) -> TieredRetention {
-    let of = |name: &str| {
-        let start = format!("--keep-{name}=");
-        let mut values = flags.iter().filter_map(|flag| flag.strip_prefix(&start));
+pub fn tiered_retention_from_flags(flags: &[String]) -> TieredRetentionSettings {
+    let parse_count = |name: &str| {
+        let prefix = format!("--keep-{name}=");
+        let mut values = flags.iter().filter_map(|flag| flag.strip_prefix(&prefix));
         values.next()?.parse().ok()
     };
-    TieredRetention::Kept {
-        hourly: of("hourly"),
-        daily: of("daily"),
+    TieredRetentionSettings::Kept {
+        hourly: parse_count("hourly"),
+        daily: parse_count("daily"),
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
                 .map(|(key, value)| (key.to_string(), value.to_string()));
             parse_tiered_retention(&pairs.collect())
         };
-        assert_eq!(read(&[]), Ok(TieredRetention::DEFAULT));
+        assert_eq!(read(&[]), Ok(TieredRetentionSettings::DEFAULT));
         let flags = |pairs: &[(&str, &str)]| tiered_retention_flags(read(pairs).unwrap());
         assert_eq!(flags(&[]), [""; 0]);
         assert_eq!(flags(&[(KEEP_HOURLY, "48")]), ["--keep-hourly=48"]);

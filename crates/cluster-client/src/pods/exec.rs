@@ -2,10 +2,10 @@
 //! the cluster's RBAC decides who can run it.
 
 use crate::error::{ApiError, api_error_message};
-use crate::names::HOST_BACKUP_DIR;
+use crate::object_names::HOST_BACKUP_DIR;
 use crate::pods::remote_process::RemoteProcess;
-use crate::pods::servers;
-use crate::pods::servers::ServerPod;
+use crate::pods::server_lookup;
+use crate::pods::server_lookup::ServerPod;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
@@ -57,10 +57,10 @@ impl BackupOnNode {
     }
 }
 
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const CHUNK_BYTES: usize = 1 << 18;
-const MAX_COMPLAINT_BYTES: u64 = 4096;
-const MAX_WORD_BYTES: usize = 4096;
+const MAX_STDERR_BYTES: u64 = 4096;
+const MAX_MESSAGE_BYTES: usize = 4096;
 const MAX_RESULT_BYTES: usize = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -90,27 +90,27 @@ pub enum ExecError {
 
 /// What a backup server rejected because it is older than the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unsupported {
+pub enum OldServerRejection {
     Command,
     Argument,
 }
 
-impl Unsupported {
+impl OldServerRejection {
     /// Recognizes the usage errors of an older server in a command's error message.
     pub fn detect(message: &str) -> Option<Self> {
         if message.contains("unrecognized subcommand") {
-            return Some(Unsupported::Command);
+            return Some(OldServerRejection::Command);
         }
         message
             .contains("unexpected argument")
-            .then_some(Unsupported::Argument)
+            .then_some(OldServerRejection::Argument)
     }
 }
 
 /// Finds the pod of the node's backup server.
 pub async fn find(client: &Client, node: &str) -> Result<ServerPod, ExecError> {
-    let looking = servers::find_server_pod(client, node);
-    let found = tokio::time::timeout(ANSWER_WITHIN, looking)
+    let lookup = server_lookup::find_server_pod(client, node);
+    let found = tokio::time::timeout(RESPONSE_TIMEOUT, lookup)
         .await
         .map_err(|_| ExecError::ApiServerTimeout)?
         .map_err(ExecError::PodLookup)?;
@@ -125,13 +125,13 @@ pub async fn start(
     command: &[&str],
 ) -> Result<RemoteProcess, ExecError> {
     let path = format!("--backup-path={directory}");
-    let mut whole = vec!["/etcd-lifeboat"];
-    whole.extend(command);
-    whole.insert(2, &path);
+    let mut argv = vec!["/etcd-lifeboat"];
+    argv.extend(command);
+    argv.insert(2, &path);
     let pods = Request::new(format!("/api/v1/namespaces/{}/pods", pod.namespace));
     let params = AttachParams::default().container(pod.container);
-    let request = pods.exec(&pod.name, whole, &params)?;
-    tokio::time::timeout(ANSWER_WITHIN, client.connect(request))
+    let request = pods.exec(&pod.name, argv, &params)?;
+    tokio::time::timeout(RESPONSE_TIMEOUT, client.connect(request))
         .await
         .map_err(|_| ExecError::ApiServerTimeout)?
         .map(RemoteProcess::new)
@@ -139,110 +139,110 @@ pub async fn start(
 }
 
 /// The status of the command, or `None` if the connection was lost.
-pub type Ending = Shared<BoxFuture<'static, Option<Status>>>;
+pub type ExitStatusFuture = Shared<BoxFuture<'static, Option<Status>>>;
 
 /// Waits for the end of the command. If the connection is lost, its streams do not end; only this future does.
-pub fn ending(process: &mut RemoteProcess) -> Ending {
+pub fn ending(process: &mut RemoteProcess) -> ExitStatusFuture {
     process.take_status().boxed().shared()
 }
 
 /// What a command has printed in the end.
-pub struct Said {
+pub struct ExecOutput {
     pub stdout: Vec<u8>,
     /// Whether its exit code is 0.
     pub has_succeeded: bool,
     /// Its error message, if it has one.
-    pub complaint: Option<String>,
+    pub error_text: Option<String>,
 }
 
-/// Waits for the end of a command that a person watches: `hear` gets each line of its standard error at once.
+/// Waits for the end of a command that a person watches: `on_progress` gets each line of its standard error at once.
 pub async fn watch(
     process: &mut RemoteProcess,
-    silent_at_most: Duration,
-    hear: &dyn Fn(&str),
-) -> Result<Said, ExecError> {
+    idle_timeout: Duration,
+    on_progress: &dyn Fn(&str),
+) -> Result<ExecOutput, ExecError> {
     let mut stdout = process.stdout().ok_or(ExecError::NoStream)?;
     let mut stderr = process.stderr().ok_or(ExecError::NoStream)?;
     let ending = ending(process);
-    let (mut results, mut words) = (vec![0; CHUNK_BYTES], vec![0; MAX_WORD_BYTES]);
-    let (mut said, mut rest, mut complaint) = (Vec::new(), Vec::new(), None);
-    let (mut has_results, mut has_words, mut status) = (true, true, None);
-    while has_results || has_words {
+    let (mut stdout_buf, mut stderr_buf) = (vec![0; CHUNK_BYTES], vec![0; MAX_MESSAGE_BYTES]);
+    let (mut output, mut partial_line, mut error_text) = (Vec::new(), Vec::new(), None);
+    let (mut stdout_open, mut stderr_open, mut status) = (true, true, None);
+    while stdout_open || stderr_open {
         tokio::select! {
-            count = stdout.read(&mut results), if has_results => {
+            count = stdout.read(&mut stdout_buf), if stdout_open => {
                 let count = count.map_err(|_| ExecError::ConnectionLost)?;
-                has_results = count > 0;
-                said.extend_from_slice(results.get(..count).unwrap_or_default());
-                if said.len() > MAX_RESULT_BYTES {
+                stdout_open = count > 0;
+                output.extend_from_slice(stdout_buf.get(..count).unwrap_or_default());
+                if output.len() > MAX_RESULT_BYTES {
                     return Err(ExecError::ResponseTooLarge);
                 }
             }
-            count = stderr.read(&mut words), if has_words => {
+            count = stderr.read(&mut stderr_buf), if stderr_open => {
                 let count = count.map_err(|_| ExecError::ConnectionLost)?;
-                has_words = count > 0;
-                rest.extend_from_slice(words.get(..count).unwrap_or_default());
+                stderr_open = count > 0;
+                partial_line.extend_from_slice(stderr_buf.get(..count).unwrap_or_default());
                 // One without an end is taken as it is.
-                while let Some(end) = rest.iter().position(|byte| *byte == b'\n').or_else(|| {
-                    let is_last = !has_words || rest.len() > MAX_WORD_BYTES;
-                    (is_last && !rest.is_empty()).then(|| rest.len() - 1)
+                while let Some(end) = partial_line.iter().position(|byte| *byte == b'\n').or_else(|| {
+                    let is_last = !stderr_open || partial_line.len() > MAX_MESSAGE_BYTES;
+                    (is_last && !partial_line.is_empty()).then(|| partial_line.len() - 1)
                 }) {
-                    let line: Vec<_> = rest.drain(..=end).collect();
-                    take_line(String::from_utf8_lossy(&line).trim_end(), &mut complaint, hear);
+                    let line: Vec<_> = partial_line.drain(..=end).collect();
+                    take_line(String::from_utf8_lossy(&line).trim_end(), &mut error_text, on_progress);
                 }
             }
-            ended = ending.clone(), if status.is_none() => {
-                status = Some(ended.ok_or(ExecError::ConnectionLost)?);
+            exit = ending.clone(), if status.is_none() => {
+                status = Some(exit.ok_or(ExecError::ConnectionLost)?);
             }
-            () = tokio::time::sleep(silent_at_most) => return Err(ExecError::NodeTimeout),
+            () = tokio::time::sleep(idle_timeout) => return Err(ExecError::NodeTimeout),
         }
     }
     if status.is_none() {
-        let ended = tokio::time::timeout(ANSWER_WITHIN, ending).await;
-        status = ended.ok().flatten();
+        let exit = tokio::time::timeout(RESPONSE_TIMEOUT, ending).await;
+        status = exit.ok().flatten();
     }
     let status = status.ok_or(ExecError::ConnectionLost)?;
-    Ok(Said {
-        stdout: said,
+    Ok(ExecOutput {
+        stdout: output,
         has_succeeded: status.status.as_deref() == Some("Success"),
-        complaint,
+        error_text,
     })
 }
 
 /// An error is the end of what a command says, and can have several lines.
-fn take_line(line: &str, complaint: &mut Option<String>, hear: &dyn Fn(&str)) {
-    match (complaint, line.strip_prefix("error: ")) {
-        (Some(known), _) if known.len() < MAX_WORD_BYTES => {
-            known.push('\n');
-            known.push_str(line);
+fn take_line(line: &str, error_text: &mut Option<String>, on_progress: &dyn Fn(&str)) {
+    match (error_text, line.strip_prefix("error: ")) {
+        (Some(message), _) if message.len() < MAX_MESSAGE_BYTES => {
+            message.push('\n');
+            message.push_str(line);
         }
         (Some(_), _) => {}
-        (complaint, Some(error)) => *complaint = Some(error.into()),
-        (_, None) => hear(line),
+        (error_text, Some(error)) => *error_text = Some(error.into()),
+        (_, None) => on_progress(line),
     }
 }
 
 /// The error message of the command, if it failed.
-pub async fn complaint(
+pub async fn error_message(
     process: &mut RemoteProcess,
     status: Option<Status>,
-    within: Duration,
+    timeout: Duration,
 ) -> Option<String> {
     let status = status?;
     if status.status.as_deref() == Some("Success") {
         return None;
     }
-    let mut words = String::new();
+    let mut message = String::new();
     if let Some(errors) = process.stderr() {
-        let mut errors = errors.take(MAX_COMPLAINT_BYTES);
-        let reading = errors.read_to_string(&mut words);
-        let _ = tokio::time::timeout(within, reading).await;
+        let mut errors = errors.take(MAX_STDERR_BYTES);
+        let reading = errors.read_to_string(&mut message);
+        let _ = tokio::time::timeout(timeout, reading).await;
     }
-    let words = words.trim();
-    let words = words.strip_prefix("error: ").unwrap_or(words);
-    Some(if words.is_empty() {
+    let message = message.trim();
+    let message = message.strip_prefix("error: ").unwrap_or(message);
+    Some(if message.is_empty() {
         status.message.unwrap_or_default()
     } else {
-        words.into()
+        message.into()
     })
 }
 

@@ -1,8 +1,8 @@
-//! Finds backup server pods ([`servers`]), runs commands in them ([`exec`], [`remote_process`]) and
-//! explains why a pod is not running ([`problems`]).
+//! Finds backup server pods ([`server_lookup`]), runs commands in them ([`exec`], [`remote_process`]) and
+//! explains why a pod is not running ([`failure_diagnosis`]).
 
+pub mod backup_hold;
 pub mod exec;
-pub mod hold;
-pub mod problems;
+pub mod failure_diagnosis;
 pub mod remote_process;
-pub mod servers;
+pub mod server_lookup;

@@ -26,11 +26,11 @@ pub struct EventPublisher {
 }
 
 impl EventPublisher {
-    /// Creates a publisher for the controller named `who`.
+    /// Creates a publisher for the controller named `controller`.
     #[must_use]
-    pub fn new(client: &Client, who: &str, instance: &str, action: &'static str) -> Self {
+    pub fn new(client: &Client, controller: &str, instance: &str, action: &'static str) -> Self {
         let reporter = Reporter {
-            controller: who.into(),
+            controller: controller.into(),
             instance: Some(instance.into()),
         };
         EventPublisher {

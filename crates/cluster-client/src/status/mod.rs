@@ -1,15 +1,15 @@
 //! Writes and reads the status of an installation.
 //!
-//! - [`conditions`], [`events`], [`outcome`]: status conditions and Kubernetes Events.
-//! - [`overview`], [`write_check`]: the data that `status` prints.
+//! - [`conditions`], [`events`], [`etcd_backup_outcome`]: status conditions and Kubernetes Events.
+//! - [`overview`], [`etcd_write_check`]: the data that `status` prints.
 //! - [`runbook`]: the data for the printable runbook.
 
 pub mod conditions;
+pub mod etcd_backup_outcome;
+pub mod etcd_write_check;
 pub mod events;
-mod offsite;
+mod offsite_warnings;
 mod operator_problem;
-pub mod outcome;
 pub mod overview;
 pub mod runbook;
-mod upgrade;
-pub mod write_check;
+mod upgrade_warning;

@@ -1,7 +1,7 @@
 //! Diagnoses an unavailable operator from its Lease, Deployment and pods.
 
-use crate::names::OPERATOR_APP;
-use crate::pods::problems::{pod_problem, with_remedy};
+use crate::object_names::OPERATOR_APP;
+use crate::pods::failure_diagnosis::{pod_problem, with_remedy};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
@@ -39,21 +39,21 @@ impl OperatorHealth {
                 self.namespace
             ));
         }
-        let why = self.reason(pods);
+        let reason = self.reason(pods);
         let effect = if self.has_never_run() {
             "Scheduled backups will not start until the operator is running"
         } else {
             "Backup servers that are already running will continue to take backups, but changes \
              to Backup resources will not be applied until the operator recovers"
         };
-        Some(format!("the operator is unavailable: {why}. {effect}"))
+        Some(format!("the operator is unavailable: {reason}. {effect}"))
     }
 
     /// Derives the cause and a remedy from the Deployment and its pods.
     fn reason(&self, pods: &[Arc<Pod>]) -> String {
         let deployment = self.deployment.as_ref().and_then(Option::as_ref);
-        let wanted = deployment.and_then(|one| one.spec.as_ref()?.replicas);
-        if wanted == Some(0) {
+        let replicas = deployment.and_then(|deployment| deployment.spec.as_ref()?.replicas);
+        if replicas == Some(0) {
             let scale = ShellCommand::new("kubectl")
                 .option("-n", &self.namespace)
                 .literal("scale deployment")
@@ -62,24 +62,26 @@ impl OperatorHealth {
             return format!("its Deployment is scaled to 0; run `{scale}`");
         }
         // Rejections by quotas, Pod Security or SCCs leave no pod to inspect.
-        let status = deployment.and_then(|one| one.status.as_ref());
+        let status = deployment.and_then(|deployment| deployment.status.as_ref());
         let conditions = status.and_then(|status| status.conditions.as_ref());
         let mut conditions = conditions.into_iter().flatten();
-        let refused = conditions
+        let rejection = conditions
             .find(|condition| condition.type_ == "ReplicaFailure" && condition.status == "True")
             .and_then(|condition| condition.message.clone());
         let is_own = |pod: &&Arc<Pod>| {
             let app = pod.labels().get("app");
             app.is_some_and(|app| app == OPERATOR_APP)
         };
-        let of_pod = || pods.iter().filter(is_own).find_map(|pod| pod_problem(pod));
-        let why = refused
-            .or_else(of_pod)
-            .unwrap_or_else(|| match self.renewed_at {
-                Some(at) => format!("its leader lease was last renewed at {at:.0}"),
-                None => "no replica has acquired the leader lease yet".into(),
-            });
-        with_remedy(&why).unwrap_or_else(|| format!("{why}; check the {OPERATOR_APP} Deployment"))
+        let first_pod_problem = || pods.iter().filter(is_own).find_map(|pod| pod_problem(pod));
+        let reason =
+            rejection
+                .or_else(first_pod_problem)
+                .unwrap_or_else(|| match self.renewed_at {
+                    Some(at) => format!("its leader lease was last renewed at {at:.0}"),
+                    None => "no replica has acquired the leader lease yet".into(),
+                });
+        with_remedy(&reason)
+            .unwrap_or_else(|| format!("{reason}; check the {OPERATOR_APP} Deployment"))
     }
 }
 
@@ -91,7 +93,9 @@ mod tests {
     fn operator(renewed_at: Option<Timestamp>, deployment: Option<Value>) -> OperatorHealth {
         OperatorHealth {
             renewed_at,
-            deployment: Some(deployment.map(|one| serde_json::from_value(one).unwrap())),
+            deployment: Some(
+                deployment.map(|deployment| serde_json::from_value(deployment).unwrap()),
+            ),
             namespace: "etcd-lifeboat".into(),
         }
     }
@@ -116,7 +120,7 @@ mod tests {
         assert_eq!(operator(ago(20), installed()).problem(&own(), now), None);
         // The local clock may be behind.
         assert_eq!(operator(ago(-300), installed()).problem(&[], now), None);
-        let refused = json!({
+        let rejection = json!({
             "spec": {"replicas": 2, "selector": {}, "template": {}},
             "status": {"conditions": [{"type": "ReplicaFailure", "status": "True", "message": "exceeded quota: q"}]},
         });
@@ -135,7 +139,12 @@ mod tests {
                 "no replica has acquired the leader lease yet",
             ),
             (None, None, vec![], "the operator is not installed"),
-            (ago(70), Some(refused), own(), "exceeded quota: q; increase"),
+            (
+                ago(70),
+                Some(rejection),
+                own(),
+                "exceeded quota: q; increase",
+            ),
             (
                 None,
                 Some(json!({"spec": {"replicas": 0, "selector": {}, "template": {}}})),

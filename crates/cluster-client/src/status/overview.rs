@@ -3,28 +3,30 @@
 use crate::api_group::{list_ignored_objects, read_group};
 use crate::cluster_info;
 use crate::cluster_info::ClusterInfo;
-use crate::crd_schema::CrdProblems;
+use crate::crd_compatibility::CrdIncompatibilities;
 use crate::error::none_if_forbidden;
-use crate::lease;
-use crate::legacy_crds;
+use crate::leader_election;
+use crate::legacy_crd_ownership;
 use crate::lenient_decode;
-use crate::lenient_decode::Lenient;
-use crate::names::is_control_plane;
-use crate::names::{OPERATOR_APP, SERVER_APP};
-use crate::node_backups::{creation_time, estimate_newest_seen_at};
+use crate::lenient_decode::MaybeParsed;
+use crate::node_backup_times::{creation_time, estimate_newest_seen_at};
+use crate::object_names::is_control_plane;
+use crate::object_names::{OPERATOR_APP, SERVER_APP};
 use crate::operator_namespace;
-use crate::pods::problems::{event_time, fill_waiting_messages, server_problem, with_remedy};
+use crate::pods::failure_diagnosis::{
+    event_time, fill_waiting_messages, server_problem, with_remedy,
+};
+use crate::status::etcd_write_check::EtcdWriteStatus;
 use crate::status::operator_problem::OperatorHealth;
-use crate::status::write_check::EtcdWrites;
-use crate::status::{offsite, upgrade};
+use crate::status::{offsite_warnings, upgrade_warning};
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::StatusReason;
-use cluster_api::freshness::{NodeFreshness, NodeObservation, evaluate_node};
+use cluster_api::freshness::{NodeFreshness, NodeFreshnessInput, evaluate_node};
 use cluster_api::resources::{
     Backup, DEFAULT_BACKUP, FormerClusterStatus, HistoryStatus, NodeBackup, NodeBackupEntry,
     NodeMember, OffsiteStatus, OtherEtcdStatus, UpgradeStatus, VolumeStatus,
 };
-use cluster_api::validation::{ValidBackup, validate};
+use cluster_api::validation::{ValidatedBackupSpec, validate};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -55,7 +57,7 @@ pub struct ClusterOverview {
     pub warnings: Vec<String>,
     /// Whether etcd accepts writes, if that was checked.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub etcd_writes: Option<EtcdWrites>,
+    pub etcd_writes: Option<EtcdWriteStatus>,
     pub nodes: Vec<NodeOverview>,
 }
 
@@ -63,9 +65,9 @@ impl ClusterOverview {
     /// Adds whether etcd accepts writes. Refused writes are listed first, because they cause other
     /// problems.
     #[must_use]
-    pub fn with_writes(mut self, writes: EtcdWrites) -> Self {
+    pub fn with_writes(mut self, writes: EtcdWriteStatus) -> Self {
         self.etcd_writes = Some(writes);
-        self.ok &= writes != EtcdWrites::Refused;
+        self.ok &= writes != EtcdWriteStatus::Refused;
         self.problems.splice(0..0, writes.problem());
         self.warnings.extend(writes.warning());
         self
@@ -120,17 +122,17 @@ pub async fn read_overview(
     }
     let is_openshift = |info: &ClusterInfo| info.platform == Platform::OpenShift;
     let is_openshift = info.as_ref().is_some_and(is_openshift);
-    let home = operator_namespace::read(client, is_openshift).await?;
-    let second = home
+    let namespaces = operator_namespace::read(client, is_openshift).await?;
+    let duplicate = namespaces
         .waiting
-        .map(|waiting| operator_namespace::second_operator_message(home.namespace, waiting));
+        .map(|waiting| operator_namespace::second_operator_message(namespaces.namespace, waiting));
     let mut overview = read_objects(client, info).await?.overview(now);
-    overview.ok &= second.is_none();
-    overview.problems.extend(second);
+    overview.ok &= duplicate.is_none();
+    overview.problems.extend(duplicate);
     if is_openshift {
         overview
             .warnings
-            .extend(legacy_crds::upgrade_warning(client).await?);
+            .extend(legacy_crd_ownership::upgrade_warning(client).await?);
     }
     Ok(overview)
 }
@@ -145,10 +147,10 @@ struct OverviewInputs {
     /// `None` if reading the Lease is forbidden.
     operator: Option<OperatorHealth>,
     /// Why the most recent backup server pod was rejected, if one was.
-    refused: Option<String>,
+    pod_rejection: Option<String>,
     /// Messages about unreadable or ignored objects.
     unreadable: Vec<String>,
-    api_problems: CrdProblems,
+    api_problems: CrdIncompatibilities,
 }
 
 async fn read_objects(
@@ -156,7 +158,7 @@ async fn read_objects(
     info: Option<ClusterInfo>,
 ) -> Result<OverviewInputs, kube::Error> {
     let api_problems = info.as_ref().map(|info| info.api_problems.clone());
-    let (operator, refused) = match &info {
+    let (operator, pod_rejection) = match &info {
         Some(info) => (
             read_operator(client, &info.namespace).await?,
             last_pod_rejection(client, &info.namespace).await?,
@@ -164,9 +166,9 @@ async fn read_objects(
         None => (None, None),
     };
     let all = ListParams::default();
-    let nodes: Api<Lenient<PartialObjectMeta<Node>>> = Api::all(client.clone());
+    let nodes: Api<MaybeParsed<PartialObjectMeta<Node>>> = Api::all(client.clone());
     let (nodes, mut unreadable) = lenient_decode::list(&nodes, &all).await?;
-    let reports: Api<Lenient<NodeBackup>> = Api::all(client.clone());
+    let reports: Api<MaybeParsed<NodeBackup>> = Api::all(client.clone());
     let reports = empty_if_not_found(lenient_decode::list(&reports, &all).await, &mut unreadable)?;
     let group = match &info {
         Some(info) => info.group,
@@ -174,10 +176,10 @@ async fn read_objects(
     };
     let ignored = list_ignored_objects(client, group).await.into_iter();
     unreadable.extend(ignored.map(|ignored| ignored.problem));
-    let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
+    let backups: Api<MaybeParsed<Backup>> = Api::all_with(client.clone(), &group);
     let backups = empty_if_not_found(lenient_decode::list(&backups, &all).await, &mut unreadable)?;
     let ours = all.labels(&format!("app in ({SERVER_APP},{OPERATOR_APP})"));
-    let (pods, events): (Api<Lenient<Pod>>, Api<Lenient<Event>>) = match &info {
+    let (pods, events): (Api<MaybeParsed<Pod>>, Api<MaybeParsed<Event>>) = match &info {
         Some(info) => (
             Api::namespaced(client.clone(), &info.namespace),
             Api::namespaced(client.clone(), &info.namespace),
@@ -201,7 +203,7 @@ async fn read_objects(
         backups,
         pods: pods.map(|(pods, _)| pods.into_iter().map(Arc::new).collect()),
         operator,
-        refused,
+        pod_rejection,
         unreadable,
         api_problems: api_problems.unwrap_or_default(),
     })
@@ -211,7 +213,8 @@ async fn read_operator(
     client: &Client,
     namespace: &str,
 ) -> Result<Option<OperatorHealth>, kube::Error> {
-    let Some(renewed_at) = none_if_forbidden(lease::renewed_at(client, namespace).await)? else {
+    let Some(renewed_at) = none_if_forbidden(leader_election::renewed_at(client, namespace).await)?
+    else {
         return Ok(None);
     };
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), namespace);
@@ -227,9 +230,9 @@ async fn last_pod_rejection(
     client: &Client,
     namespace: &str,
 ) -> Result<Option<String>, kube::Error> {
-    let events: Api<Lenient<Event>> = Api::namespaced(client.clone(), namespace);
-    let refusals = "involvedObject.kind=DaemonSet,reason=FailedCreate";
-    let listed = lenient_decode::list(&events, &ListParams::default().fields(refusals)).await;
+    let events: Api<MaybeParsed<Event>> = Api::namespaced(client.clone(), namespace);
+    let selector = "involvedObject.kind=DaemonSet,reason=FailedCreate";
+    let listed = lenient_decode::list(&events, &ListParams::default().fields(selector)).await;
     let events = none_if_forbidden(listed)?.map(|(events, _)| events);
     let newest = events.into_iter().flatten().max_by_key(event_time);
     Ok(newest.and_then(|event| event.message.clone()))
@@ -259,25 +262,28 @@ impl OverviewInputs {
                     .into(),
             );
         }
-        let copies = || nodes.iter().filter_map(|row| row.offsite.as_ref());
+        let offsite_statuses = || nodes.iter().filter_map(|row| row.offsite.as_ref());
         let stale = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
-            offsite::stale_problem(&row.node, offsite, now)
+            offsite_warnings::stale_problem(&row.node, offsite, now)
         });
         problems.extend(stale);
         let lost = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
             Some([
-                offsite::unrestorable_warning(&row.node, offsite),
-                offsite::duplicate_uploader_warning(&row.node, offsite),
+                offsite_warnings::unrestorable_warning(&row.node, offsite),
+                offsite_warnings::duplicate_uploader_warning(&row.node, offsite),
             ])
         });
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
         let warnings = lost
             .flatten()
             .flatten()
-            .chain(offsite::untested_key_warning(copies(), now))
-            .chain(upgrade::blocked_warning(upgrades, now))
+            .chain(offsite_warnings::untested_key_warning(
+                offsite_statuses(),
+                now,
+            ))
+            .chain(upgrade_warning::blocked_warning(upgrades, now))
             .collect();
         ClusterOverview {
             ok: problems.is_empty() && nodes.iter().all(|row| row.state != "stale"),
@@ -317,7 +323,7 @@ impl OverviewInputs {
         let servers_run = default.is_some_and(|backup| has_server_pods(backup.annotations()));
         let valid = default
             .and_then(|backup| validate(DEFAULT_BACKUP, &backup.spec).ok())
-            .unwrap_or_else(ValidBackup::for_default_backup);
+            .unwrap_or_else(ValidatedBackupSpec::for_default_backup);
         let zone = TimeZone::get(&valid.time_zone).unwrap_or(TimeZone::UTC);
         let schedule = Schedule::parse(&valid.schedule).ok();
         let since = default.map_or(Timestamp::UNIX_EPOCH, |backup| {
@@ -332,7 +338,7 @@ impl OverviewInputs {
             if !has_role && report.is_none() {
                 continue;
             }
-            let view = NodeObservation {
+            let observation = NodeFreshnessInput {
                 name: &name,
                 covered_since: creation_time(&node.metadata).max(since),
                 reported: report.and_then(|report| report.status.as_ref()),
@@ -341,16 +347,16 @@ impl OverviewInputs {
                     .pods
                     .as_ref()
                     .filter(|_| servers_run)
-                    .and_then(|pods| server_problem(&name, pods, self.refused.as_deref()))
+                    .and_then(|pods| server_problem(&name, pods, self.pod_rejection.as_deref()))
                     .map(|problem| with_remedy(&problem).unwrap_or(problem)),
             };
             let verdict = match &schedule {
-                Some(schedule) if has_role => evaluate_node(schedule, &zone, &view, now),
+                Some(schedule) if has_role => evaluate_node(schedule, &zone, &observation, now),
                 _ => NodeFreshness::NotApplicable("not a control-plane node".into()),
             };
-            rows.push(row(&view, verdict));
+            rows.push(row(&observation, verdict));
         }
-        rows.sort_by(|one, other| one.node.cmp(&other.node));
+        rows.sort_by(|a, b| a.node.cmp(&b.node));
         rows
     }
 }
@@ -405,17 +411,17 @@ fn outdated_evaluation(backup: &Backup, now: Timestamp) -> Option<String> {
     })
 }
 
-fn row(view: &NodeObservation<'_>, verdict: NodeFreshness) -> NodeOverview {
-    let status = view.reported.cloned().unwrap_or_default();
+fn row(observation: &NodeFreshnessInput<'_>, verdict: NodeFreshness) -> NodeOverview {
+    let status = observation.reported.cloned().unwrap_or_default();
     let own = status.problem.clone();
     let (state, problem) = match verdict {
-        NodeFreshness::Fresh { .. } => ("fresh", view.pod_problem.clone().or(own)),
-        NodeFreshness::Pending { .. } => ("pending", view.pod_problem.clone().or(own)),
-        NodeFreshness::Stale(why) => ("stale", Some(why)),
-        NodeFreshness::NotApplicable(why) => ("not-applicable", Some(why)),
+        NodeFreshness::Fresh { .. } => ("fresh", observation.pod_problem.clone().or(own)),
+        NodeFreshness::Pending { .. } => ("pending", observation.pod_problem.clone().or(own)),
+        NodeFreshness::Stale(reason) => ("stale", Some(reason)),
+        NodeFreshness::NotApplicable(reason) => ("not-applicable", Some(reason)),
     };
     NodeOverview {
-        node: view.name.into(),
+        node: observation.name.into(),
         state,
         kept: status.kept,
         next_due: status

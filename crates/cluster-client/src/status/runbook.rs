@@ -5,9 +5,9 @@
 use crate::cluster_info::{read_cluster_info, read_namespace};
 use crate::error::{ApiError, api_error_message};
 use crate::lenient_decode;
-use crate::lenient_decode::Lenient;
-use crate::names::SERVER_APP;
-use crate::names::is_control_plane;
+use crate::lenient_decode::MaybeParsed;
+use crate::object_names::SERVER_APP;
+use crate::object_names::is_control_plane;
 use cluster_api::offsite_target::OffsiteTarget;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -49,7 +49,7 @@ pub struct RunbookVolume {
     /// The name of the PersistentVolumeClaim.
     pub claim: String,
     /// The volume's location at the storage provider, or else its name.
-    pub place: String,
+    pub location: String,
 }
 
 /// The cluster information in a runbook.
@@ -62,14 +62,14 @@ pub struct RunbookInputs {
     /// The backup volumes that the user can see.
     pub volumes: Vec<RunbookVolume>,
     /// The URLs of the off-site destinations that the user can see.
-    pub copies: Vec<String>,
+    pub destinations: Vec<String>,
     /// The image of the backup servers, if the user is allowed to see it.
     pub image: Option<String>,
 }
 
 /// When the runbook was last generated, and what has changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct RunbookStatus {
+pub struct RunbookFreshness {
     /// By the clock of the machine that generated the runbook.
     pub written_at: String,
     /// Changes to the control-plane nodes.
@@ -80,7 +80,7 @@ pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube:
     let info = read_cluster_info(client).await?;
     let namespace = info.namespace;
     let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
-    let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), &namespace);
+    let sets: Api<MaybeParsed<DaemonSet>> = Api::namespaced(client.clone(), &namespace);
     // Omit whatever the user is not allowed to read.
     let sets = lenient_decode::list(&sets, &servers).await;
     let (sets, _) = sets.unwrap_or_default();
@@ -88,15 +88,17 @@ pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube:
         let pod = set.spec?.template.spec?;
         pod.containers.into_iter().next()?.image
     });
-    let volumes: Api<Lenient<PersistentVolume>> = Api::all(client.clone());
-    let all = ListParams::default();
-    let volumes = lenient_decode::list(&volumes, &all).await;
+    let volumes: Api<MaybeParsed<PersistentVolume>> = Api::all(client.clone());
+    let params = ListParams::default();
+    let volumes = lenient_decode::list(&volumes, &params).await;
     let (volumes, _) = volumes.unwrap_or_default();
-    let targets = Api::<OffsiteTarget>::all(client.clone()).list(&all).await;
-    let targets = targets.map(|found| found.items).unwrap_or_default();
+    let targets = Api::<OffsiteTarget>::all(client.clone())
+        .list(&params)
+        .await;
+    let targets = targets.map(|list| list.items).unwrap_or_default();
     Ok(RunbookInputs {
         platform: info.platform,
-        copies: targets.into_iter().map(|target| target.spec.url).collect(),
+        destinations: targets.into_iter().map(|target| target.spec.url).collect(),
         nodes: read_nodes(client).await?,
         volumes: volumes
             .iter()
@@ -108,14 +110,14 @@ pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube:
 }
 
 async fn read_nodes(client: &Client) -> Result<Vec<RunbookNode>, kube::Error> {
-    let nodes: Api<Lenient<Node>> = Api::all(client.clone());
+    let nodes: Api<MaybeParsed<Node>> = Api::all(client.clone());
     let (nodes, _) = lenient_decode::list(&nodes, &ListParams::default()).await?;
     let mut nodes: Vec<_> = nodes
         .iter()
         .filter(|node| is_control_plane(node.labels()))
         .map(to_runbook_node)
         .collect();
-    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(nodes)
 }
 
@@ -145,24 +147,25 @@ fn to_runbook_volume(volume: &PersistentVolume, namespace: &str) -> Option<Runbo
     let nfs = spec.nfs.as_ref();
     let nfs = nfs.map(|nfs| format!("{}:{}", nfs.server, nfs.path));
     let local = spec.local.as_ref().map(|local| local.path.clone());
-    let place = csi.or(nfs).or(local);
+    let location = csi.or(nfs).or(local);
     Some(RunbookVolume {
         claim: claim.name.clone().unwrap_or_default(),
-        place: place.unwrap_or_else(|| volume.name_any()),
+        location: location.unwrap_or_else(|| volume.name_any()),
     })
 }
 
 /// Records that a runbook was generated for these nodes.
 pub async fn record_generated(
     client: &Client,
-    facts: &RunbookInputs,
+    inputs: &RunbookInputs,
     now: Timestamp,
 ) -> Result<(), ApiError> {
-    let nodes = serde_json::to_string(&facts.nodes).map_err(|error| ApiError(error.to_string()))?;
+    let nodes =
+        serde_json::to_string(&inputs.nodes).map_err(|error| ApiError(error.to_string()))?;
     let map = ConfigMap {
         metadata: ObjectMeta {
             name: Some(NAME.into()),
-            namespace: Some(facts.namespace.clone()),
+            namespace: Some(inputs.namespace.clone()),
             ..ObjectMeta::default()
         },
         data: Some(BTreeMap::from([
@@ -171,7 +174,7 @@ pub async fn record_generated(
         ])),
         ..ConfigMap::default()
     };
-    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &facts.namespace);
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &inputs.namespace);
     let params = PatchParams::apply(RUNBOOK_FIELD_MANAGER).force();
     let written = maps.patch(NAME, &params, &Patch::Apply(&map)).await;
     written
@@ -180,23 +183,23 @@ pub async fn record_generated(
 }
 
 /// Returns the status of the last runbook, or `None` if there is none or it cannot be read.
-pub async fn read_status(client: &Client) -> Option<RunbookStatus> {
+pub async fn read_status(client: &Client) -> Option<RunbookFreshness> {
     let namespace = read_namespace(client).await.ok()?;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let mut data = maps.get_opt(NAME).await.ok()??.data?;
     let before: Vec<RunbookNode> = serde_json::from_str(data.get(NODES)?).ok()?;
-    let now = read_nodes(client).await.ok()?;
-    Some(RunbookStatus {
+    let current = read_nodes(client).await.ok()?;
+    Some(RunbookFreshness {
         written_at: data.remove(WRITTEN_AT)?,
-        changes: changes(&before, &now),
+        changes: changes(&before, &current),
     })
 }
 
-fn changes(before: &[RunbookNode], now: &[RunbookNode]) -> Vec<String> {
+fn changes(before: &[RunbookNode], current: &[RunbookNode]) -> Vec<String> {
     let named =
-        |all: &[RunbookNode], name: &str| all.iter().find(|node| node.name == name).cloned();
+        |nodes: &[RunbookNode], name: &str| nodes.iter().find(|node| node.name == name).cloned();
     let mut changes = Vec::new();
-    for node in now {
+    for node in current {
         let name = &node.name;
         match named(before, name) {
             None => changes.push(format!("{name} was added")),
@@ -210,7 +213,7 @@ fn changes(before: &[RunbookNode], now: &[RunbookNode]) -> Vec<String> {
         }
     }
     for node in before {
-        if named(now, &node.name).is_none() {
+        if named(current, &node.name).is_none() {
             changes.push(format!("{} was removed", node.name));
         }
     }

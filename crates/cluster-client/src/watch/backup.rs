@@ -2,8 +2,8 @@
 
 use crate::api_group::read_group;
 use crate::error::api_error_message;
-use crate::lenient_decode::Lenient;
-use crate::watch::single_object::{ObjectChange, watch_one};
+use crate::lenient_decode::MaybeParsed;
+use crate::watch::single_object::{WatchedObjectChange, watch_one};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, BackupSpec};
 use futures::{FutureExt, Stream, StreamExt, stream};
@@ -23,11 +23,11 @@ pub struct WatchedBackup {
     pub annotations: BTreeMap<String, String>,
 }
 
-pub type BackupChange = ObjectChange<Box<WatchedBackup>>;
+pub type WatchedBackupChange = WatchedObjectChange<Box<WatchedBackup>>;
 
 /// Watches the named `Backup`, following it across a migration to another API group. The first item
 /// is its current state.
-pub fn watch_backup(client: Client, name: &str) -> impl Stream<Item = BackupChange> + use<> {
+pub fn watch_backup(client: Client, name: &str) -> impl Stream<Item = WatchedBackupChange> + use<> {
     let name = name.to_string();
     let groups = stream::unfold(client, move |client| {
         let name = name.clone();
@@ -35,7 +35,7 @@ pub fn watch_backup(client: Client, name: &str) -> impl Stream<Item = BackupChan
             let changes = match read_group(&client).await {
                 Ok(group) => watch_in_group(&client, group, &name).boxed(),
                 Err(error) => {
-                    let failed = BackupChange::Failed(api_error_message(&error));
+                    let failed = WatchedBackupChange::Failed(api_error_message(&error));
                     let pause = tokio::time::sleep(RETRY_DELAY).map(|()| None);
                     let both = stream::iter([Some(failed)]).chain(stream::once(pause));
                     both.filter_map(ready).boxed()
@@ -52,20 +52,22 @@ fn watch_in_group(
     client: &Client,
     group: ApiGroup,
     name: &str,
-) -> impl Stream<Item = BackupChange> + use<> {
+) -> impl Stream<Item = WatchedBackupChange> + use<> {
     let client = client.clone();
-    let all: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
-    let left = wait_for_group_change(client.clone(), group);
-    let changes = watch_one(all, name).map(|seen| (seen.change.map(to_backup_change), seen.failed));
+    let api: Api<MaybeParsed<Backup>> = Api::all_with(client.clone(), &group);
+    let group_changed = wait_for_group_change(client.clone(), group);
+    let changes =
+        watch_one(api, name).map(|update| (update.change.map(to_backup_change), update.failed));
     let changes = changes.scan(client, move |client, (change, failed)| {
         let client = client.clone();
         async move {
-            let is_gone = change == Some(BackupChange::Gone);
-            let stays = !(is_gone || failed) || is_group_in_use(&client, group, is_gone).await;
-            stays.then_some(change)
+            let is_gone = change == Some(WatchedBackupChange::Absent);
+            let keep_watching =
+                !(is_gone || failed) || is_group_in_use(&client, group, is_gone).await;
+            keep_watching.then_some(change)
         }
     });
-    changes.filter_map(ready).take_until(left)
+    changes.filter_map(ready).take_until(group_changed)
 }
 
 /// Waits until the operator leaves the legacy groups. This polls, because their objects can remain,
@@ -84,14 +86,14 @@ async fn wait_for_group_change(client: Client, group: ApiGroup) {
 async fn is_group_in_use(client: &Client, group: ApiGroup, must_be_certain: bool) -> bool {
     loop {
         match read_group(client).await {
-            Ok(now) => return now == group,
+            Ok(current) => return current == group,
             Err(_) if !must_be_certain => return true,
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }
 
-fn to_backup_change(change: ObjectChange<Backup>) -> BackupChange {
+fn to_backup_change(change: WatchedObjectChange<Backup>) -> WatchedBackupChange {
     change.map(|backup| {
         Box::new(WatchedBackup {
             annotations: backup.annotations().clone(),

@@ -41,9 +41,9 @@ pub(crate) fn read_client_key(path: &Path, certificate: &str) -> io::Result<Stri
 }
 
 fn parse_certificates(text: &str) -> io::Result<Vec<CertificateDer<'static>>> {
-    let found = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
+    let certs = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+    match certs {
+        Ok(certs) if !certs.is_empty() => Ok(certs),
         Ok(_) => Err(invalid_data(describe_unexpected_content(
             text,
             "a certificate",

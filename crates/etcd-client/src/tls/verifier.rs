@@ -35,21 +35,21 @@ static SCHEMES: LazyLock<Vec<(SignatureScheme, &'static [Algorithm])>> = LazyLoc
 
 /// Accepts a server certificate that is signed by a trusted CA or is itself trusted.
 #[derive(Debug)]
-pub struct GoCompatibleVerifier {
-    given: Vec<CertificateDer<'static>>,
-    signed: Arc<WebPkiServerVerifier>,
+pub struct GoCompatibleCertVerifier {
+    trusted: Vec<CertificateDer<'static>>,
+    webpki_verifier: Arc<WebPkiServerVerifier>,
 }
 
-impl GoCompatibleVerifier {
+impl GoCompatibleCertVerifier {
     /// Trusts only `given`. Fails if none of the certificates is usable.
-    pub fn new(given: Vec<CertificateDer<'static>>) -> Result<Self, VerifierBuilderError> {
-        Self::with_roots(RootCertStore::empty(), given)
+    pub fn new(trusted: Vec<CertificateDer<'static>>) -> Result<Self, VerifierBuilderError> {
+        Self::with_roots(RootCertStore::empty(), trusted)
     }
 
     /// Trusts `given` in addition to `roots`. Fails if there is no usable certificate.
     pub fn with_roots(
         mut roots: RootCertStore,
-        given: Vec<CertificateDer<'static>>,
+        trusted: Vec<CertificateDer<'static>>,
     ) -> Result<Self, VerifierBuilderError> {
         let provider = CryptoProvider {
             signature_verification_algorithms: WebPkiSupportedAlgorithms {
@@ -58,33 +58,36 @@ impl GoCompatibleVerifier {
             },
             ..ring::default_provider()
         };
-        roots.add_parsable_certificates(given.iter().cloned());
-        let signed =
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let webpki_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider));
-        let signed = signed.build()?;
-        Ok(GoCompatibleVerifier { given, signed })
+        let webpki_verifier = webpki_verifier.build()?;
+        Ok(GoCompatibleCertVerifier {
+            trusted,
+            webpki_verifier,
+        })
     }
 }
 
-impl ServerCertVerifier for GoCompatibleVerifier {
+impl ServerCertVerifier for GoCompatibleCertVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self
-            .signed
-            .verify_server_cert(own, others, name, ocsp_response, now);
+        let verified =
+            self.webpki_verifier
+                .verify_server_cert(cert, intermediates, name, ocsp_response, now);
         match verified {
             Err(error) if is_issuer_error(&error) => {
-                if !self.given.contains(own) {
+                if !self.trusted.contains(cert) {
                     return Err(CertificateError::UnknownIssuer.into());
                 }
-                verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
-                if allows_server_auth(own) {
+                verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
+                if allows_server_auth(cert) {
                     Ok(ServerCertVerified::assertion())
                 } else {
                     Err(CertificateError::InvalidPurpose.into())
@@ -97,23 +100,25 @@ impl ServerCertVerifier for GoCompatibleVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls12_signature(message, own, signature)
+        self.webpki_verifier
+            .verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls13_signature(message, own, signature)
+        self.webpki_verifier
+            .verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signed.supported_verify_schemes()
+        self.webpki_verifier.supported_verify_schemes()
     }
 }
 
@@ -154,12 +159,12 @@ mod tests {
         CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
     }
 
-    fn verify(given: &str, own: &str, host: &str) -> Result<(), Error> {
-        let trust = GoCompatibleVerifier::new(vec![der(given)]).unwrap();
+    fn verify(trusted: &str, cert: &str, host: &str) -> Result<(), Error> {
+        let trust = GoCompatibleCertVerifier::new(vec![der(trusted)]).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         let host = ServerName::try_from(host).unwrap();
         trust
-            .verify_server_cert(&der(own), &[], &host, &[], now)
+            .verify_server_cert(&der(cert), &[], &host, &[], now)
             .map(|_| ())
     }
 
@@ -169,9 +174,9 @@ mod tests {
         let servers = || ExtendedKeyUsagePurpose::ServerAuth;
         let good = certificate(2100, servers());
         assert_eq!(verify(&good, &good, "127.0.0.1"), Ok(()));
-        let refused = |given: &str, own: &str, host: &str| {
+        let refused = |trusted: &str, cert: &str, host: &str| {
             assert!(matches!(
-                verify(given, own, host),
+                verify(trusted, cert, host),
                 Err(Error::InvalidCertificate(_))
             ));
         };

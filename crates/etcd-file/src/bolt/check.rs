@@ -9,14 +9,14 @@
 //! Buckets nested in inline buckets are rejected, because the work per page would be unbounded.
 //! bbolt never writes them.
 
-use super::bitmap::Bitmap;
-use super::bucket::BucketRoot;
+use super::bucket_header::BucketRoot;
 use super::freelist::{self, Freelist};
 use super::page::{Element, Page, PageError, PageKind};
+use super::page_bitmap::Bitmap;
 use super::{BoltFile, ElementValue, MAX_DEPTH, MAX_KEY_BYTES};
 use crate::access_error::report_progress;
 use crate::finding::{Finding, Findings};
-use crate::{FileAccessError, Progress};
+use crate::{FileAccessError, ProgressCallback};
 
 /// Receives every element of every top-level bucket during the structural check.
 ///
@@ -45,7 +45,7 @@ pub struct BucketEntry<'a> {
 
 /// Counts from the structural check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StructureReport {
+pub struct TreeCheckStats {
     /// Number of pages that the trees use, including overflow pages.
     pub tree_pages: u64,
     pub buckets: u64,
@@ -57,8 +57,8 @@ pub fn check(
     bolt: &BoltFile<'_>,
     visitor: &mut dyn BucketVisitor,
     findings: &mut Findings,
-    progress: Progress<'_>,
-) -> Result<StructureReport, FileAccessError> {
+    progress: ProgressCallback<'_>,
+) -> Result<TreeCheckStats, FileAccessError> {
     let mut walk = StructureWalker {
         bolt,
         findings,
@@ -66,8 +66,8 @@ pub fn check(
         freelist: None,
         stack: Vec::new(),
         buckets: Vec::new(),
-        spare: Vec::new(),
-        report: StructureReport::default(),
+        page_pool: Vec::new(),
+        report: TreeCheckStats::default(),
     };
     walk.check_meta_headers();
     walk.read_freelist()?;
@@ -91,8 +91,8 @@ struct StructureWalker<'w, 'f> {
     freelist: Option<Freelist>,
     stack: Vec<Level>,
     buckets: Vec<OpenBucket>,
-    spare: Vec<Page>,
-    report: StructureReport,
+    page_pool: Vec<Page>,
+    report: TreeCheckStats,
 }
 
 /// A page on the path from the root to the current element.
@@ -145,12 +145,12 @@ impl<'f> StructureWalker<'_, 'f> {
         };
         match freelist::read(self.bolt, page, self.findings) {
             Ok(list) => {
-                for own in list.first_page..list.first_page + list.pages {
-                    self.visited.insert(own);
-                    if list.free.contains(own) {
+                for id in list.first_page..list.first_page + list.pages {
+                    self.visited.insert(id);
+                    if list.free.contains(id) {
                         self.findings.push(
                             Finding::error("free list page is itself listed as free")
-                                .on_page(own, self.bolt.page_offset(own)),
+                                .on_page(id, self.bolt.page_offset(id)),
                         );
                     }
                 }
@@ -236,10 +236,10 @@ impl<'f> StructureWalker<'_, 'f> {
         {
             return Ok(false);
         }
-        let mut page = self.spare.pop().unwrap_or_default();
+        let mut page = self.page_pool.pop().unwrap_or_default();
         if let Err(error) = root.load(self.bolt, &mut page, host) {
             self.report_error(id, error)?;
-            self.spare.push(page);
+            self.page_pool.push(page);
             return Ok(false);
         }
         if let BucketRoot::Page(_) = root {
@@ -316,7 +316,7 @@ impl<'f> StructureWalker<'_, 'f> {
             if level.starts_bucket {
                 self.buckets.pop();
             }
-            self.spare.push(level.page);
+            self.page_pool.push(level.page);
             return Ok(());
         }
         if level.page.kind == Some(PageKind::Branch) {

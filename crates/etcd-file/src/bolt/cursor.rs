@@ -1,6 +1,6 @@
 //! Iterates over a bucket's elements in key order.
 
-use super::bucket::BucketRoot;
+use super::bucket_header::BucketRoot;
 use super::page::{Element, Page, PageError, PageKind};
 use super::{BoltFile, ElementValue};
 use crate::FileAccessError;
@@ -34,7 +34,7 @@ pub struct Cursor<'b, 'f> {
     /// The page that holds the bucket header.
     host: u64,
     stack: Vec<Level>,
-    spare: Vec<Page>,
+    page_pool: Vec<Page>,
     /// Bounds the walk, which could be endless if pages are shared. An intact tree has no more
     /// pages than the file.
     pages_left: u64,
@@ -89,7 +89,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
             root,
             host,
             stack: Vec::new(),
-            spare: Vec::new(),
+            page_pool: Vec::new(),
             pages_left: 0,
         }
     }
@@ -110,7 +110,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
 
     /// Descends to the leaf that holds `key` or, with `is_before`, its predecessor.
     fn descend(&mut self, key: &[u8], is_before: bool) -> Result<(), CursorError> {
-        self.spare
+        self.page_pool
             .extend(self.stack.drain(..).map(|level| level.page));
         self.pages_left = self.bolt.meta.high_water_mark;
         let mut from = Some(self.root);
@@ -135,7 +135,8 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
                 return Ok(None);
             };
             if level.next >= level.page.count {
-                self.spare.extend(self.stack.pop().map(|level| level.page));
+                self.page_pool
+                    .extend(self.stack.pop().map(|level| level.page));
                 continue;
             }
             if level.page.kind == Some(PageKind::Leaf) {
@@ -179,7 +180,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
             return Err(on_page(PageError::Damaged(problem.into())));
         };
         self.pages_left = pages_left;
-        let mut page = self.spare.pop().unwrap_or_default();
+        let mut page = self.page_pool.pop().unwrap_or_default();
         root.load(self.bolt, &mut page, self.host)
             .map_err(on_page)?;
         Ok(page)

@@ -1,8 +1,8 @@
 //! Reads and checks the free list, if the file stores one.
 
 use super::BoltFile;
-use super::bitmap::Bitmap;
 use super::page::{FLAG_FREELIST, PageError, PageHeader, flags_name};
+use super::page_bitmap::Bitmap;
 use crate::finding::{Finding, Findings};
 
 /// The header count that means that the real count is too large and precedes the IDs instead.
@@ -53,15 +53,15 @@ pub(crate) fn read(
         ),
         count => (u64::from(count), start + HEADER_BYTES),
     };
-    let room = (start + pages * page_size - ids_at) / ID_BYTES;
-    if count > room {
+    let capacity = (start + pages * page_size - ids_at) / ID_BYTES;
+    if count > capacity {
         return Err(PageError::Damaged(format!(
-            "free list claims {count} page IDs but only has room for {room}"
+            "free list claims {count} page IDs but only has room for {capacity}"
         )));
     }
 
     let mut free = Bitmap::new(meta.high_water_mark);
-    let mut before = 0;
+    let mut previous = 0;
     let mut chunk = [0; 4096];
     let mut done = 0;
     while done < count {
@@ -83,12 +83,12 @@ pub(crate) fn read(
                 ));
             } else if !free.insert(id) {
                 report("page appears twice in the free list".into());
-            } else if id < before {
+            } else if id < previous {
                 report(format!(
-                    "free list is not sorted: this page is listed after page {before}"
+                    "free list is not sorted: this page is listed after page {previous}"
                 ));
             }
-            before = id;
+            previous = id;
         }
         done += ids;
     }

@@ -16,7 +16,7 @@ const MAX_PAGE_SIZE: u32 = 1 << 24;
 
 /// A meta with a valid magic number, version and checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Meta {
+pub struct MetaPage {
     pub byte_order: ByteOrder,
     pub page_size: u32,
     /// The root page of the tree of buckets.
@@ -35,9 +35,9 @@ pub struct Meta {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum MetaError {
+pub enum MetaPageError {
     #[error("meta page is truncated")]
-    Cut,
+    Truncated,
     /// Not a bbolt file, or a meta that was overwritten.
     #[error("magic number is {found:08x}, expected {MAGIC:08x} in either byte order")]
     Magic {
@@ -54,49 +54,54 @@ pub enum MetaError {
     )]
     PageSize { found: u32 },
     #[error("page size is {found}, but the offset of the meta page implies {expected}")]
-    Place { expected: u64, found: u32 },
+    PageSizeMismatch { expected: u64, found: u32 },
     #[error("the two meta pages have different byte orders")]
     MixedByteOrder,
 }
 
-impl Meta {
+impl MetaPage {
     /// Parses a meta from the first 80 bytes of its page.
-    pub fn parse(page: &[u8]) -> Result<Meta, MetaError> {
+    pub fn parse(page: &[u8]) -> Result<MetaPage, MetaPageError> {
         let meta = page
             .get(PAGE_HEADER_BYTES..META_END)
-            .ok_or(MetaError::Cut)?;
-        let found = ByteOrder::Little.u32_at(meta, 0).ok_or(MetaError::Cut)?;
+            .ok_or(MetaPageError::Truncated)?;
+        let found = ByteOrder::Little
+            .u32_at(meta, 0)
+            .ok_or(MetaPageError::Truncated)?;
         let byte_order = match found {
             MAGIC => ByteOrder::Little,
             _ if found == MAGIC.swap_bytes() => ByteOrder::Big,
-            _ => return Err(MetaError::Magic { found }),
+            _ => return Err(MetaPageError::Magic { found }),
         };
-        let u32_at = |at| byte_order.u32_at(meta, at).ok_or(MetaError::Cut);
-        let u64_at = |at| byte_order.u64_at(meta, at).ok_or(MetaError::Cut);
+        let u32_at = |at| byte_order.u32_at(meta, at).ok_or(MetaPageError::Truncated);
+        let u64_at = |at| byte_order.u64_at(meta, at).ok_or(MetaPageError::Truncated);
 
         let version = u32_at(4)?;
         if version != VERSION {
-            return Err(MetaError::Version { found: version });
+            return Err(MetaPageError::Version { found: version });
         }
         let found = u64_at(CHECKSUMMED_BYTES)?;
-        let expected = fnv1a_64(meta.get(..CHECKSUMMED_BYTES).ok_or(MetaError::Cut)?);
+        let expected = fnv1a_64(
+            meta.get(..CHECKSUMMED_BYTES)
+                .ok_or(MetaPageError::Truncated)?,
+        );
         if found != expected {
-            return Err(MetaError::Checksum { expected, found });
+            return Err(MetaPageError::Checksum { expected, found });
         }
         let page_size = u32_at(8)?;
         if !page_size.is_power_of_two() || !(MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(&page_size) {
-            return Err(MetaError::PageSize { found: page_size });
+            return Err(MetaPageError::PageSize { found: page_size });
         }
         let freelist = u64_at(32)?;
-        Ok(Meta {
+        Ok(MetaPage {
             byte_order,
             page_size,
             root: u64_at(16)?,
             freelist: (freelist != NO_FREELIST).then_some(freelist),
             high_water_mark: u64_at(40)?,
             txid: u64_at(48)?,
-            header_id: byte_order.u64_at(page, 0).ok_or(MetaError::Cut)?,
-            header_flags: byte_order.u16_at(page, 8).ok_or(MetaError::Cut)?,
+            header_id: byte_order.u64_at(page, 0).ok_or(MetaPageError::Truncated)?,
+            header_flags: byte_order.u16_at(page, 8).ok_or(MetaPageError::Truncated)?,
         })
     }
 
@@ -141,7 +146,10 @@ mod tests {
 
     #[test]
     fn rejects_zeroed_and_short_pages() {
-        assert_eq!(Meta::parse(&[0; 4096]), Err(MetaError::Magic { found: 0 }));
-        assert_eq!(Meta::parse(&[0; 79]), Err(MetaError::Cut));
+        assert_eq!(
+            MetaPage::parse(&[0; 4096]),
+            Err(MetaPageError::Magic { found: 0 })
+        );
+        assert_eq!(MetaPage::parse(&[0; 79]), Err(MetaPageError::Truncated));
     }
 }

@@ -5,34 +5,34 @@
 //! meta. Integers use the byte order of the machine that wrote the file (etcd-io/bbolt:
 //! `internal/common/{page,meta,bucket,inode}.go`, `db.go`, `tx_check.go`).
 //!
-//! - `open`, `meta`, `page`, `bucket`, `freelist`: the file format.
+//! - `open`, `meta`, `page`, `bucket_header`, `freelist`: the file format.
 //! - `cursor`: iteration in key order.
 //! - `check`: the structural check.
-//! - `free_blocks`: blocks that hold only free pages.
+//! - `free_page_ranges`: blocks that hold only free pages.
 //! - `rewrite`: new pages for a modified database.
 
-mod bitmap;
-mod bucket;
+mod bucket_header;
 mod byte_order;
 pub(crate) mod check;
 mod cursor;
-mod free_blocks;
+mod free_page_ranges;
 mod freelist;
-mod leaves;
+mod leaf_page_index;
 mod limits;
 mod meta;
 mod open;
 mod page;
+mod page_bitmap;
 mod rewrite;
 
 pub use byte_order::ByteOrder;
-pub use check::{BucketEntry, BucketVisitor, StructureReport, check};
+pub use check::{BucketEntry, BucketVisitor, TreeCheckStats, check};
 pub use cursor::{Cursor, CursorError};
-pub use free_blocks::{unused_blocks, unused_blocks_sequential};
+pub use free_page_ranges::{unused_blocks, unused_blocks_sequential};
 pub use limits::{MAX_DEPTH, MAX_KEY_BYTES, MAX_PAGES};
-pub use meta::{Meta, MetaError};
+pub use meta::{MetaPage, MetaPageError};
 pub use open::{BoltFile, BoltOpenError};
 pub use page::ElementValue;
 pub use rewrite::{
-    BoltRewrite, BucketAppender, BucketEntries, CompletedPages, PendingWrites, RewriteError,
+    BoltRewrite, BoltRewriteOutput, BucketAppender, BucketEntries, PagesToWrite, RewriteError,
 };

@@ -1,7 +1,7 @@
 //! Opens a bbolt file, determining its page size, byte order and active meta.
 
 use super::meta::META_END;
-use super::{MAX_PAGES, Meta, MetaError};
+use super::{MAX_PAGES, MetaPage, MetaPageError};
 use crate::{FileAccessError, ReadAt};
 
 /// A bbolt file whose tree can be walked.
@@ -9,9 +9,9 @@ pub struct BoltFile<'a> {
     pub(crate) file: &'a dyn ReadAt,
     pub(crate) size_bytes: u64,
     /// The valid meta with the higher transaction ID.
-    pub(crate) meta: Meta,
+    pub(crate) meta: MetaPage,
     /// The results of parsing pages 0 and 1.
-    pub(crate) metas: [Result<Meta, MetaError>; 2],
+    pub(crate) metas: [Result<MetaPage, MetaPageError>; 2],
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -24,16 +24,16 @@ pub enum BoltOpenError {
     /// Not a bbolt file, or both metas are corrupt.
     #[error("no valid meta page: page 0: {first}; page 1: {second}")]
     NoMeta {
-        first: MetaError,
+        first: MetaPageError,
         /// The problem with page 1. If its offset is unknown, the most specific problem at any
         /// candidate offset.
-        second: MetaError,
+        second: MetaPageError,
     },
     #[error(
         "the file is truncated: found {size_bytes} bytes, expected at least \
          {expected_bytes} ({high_water_mark} pages of {page_size} bytes)"
     )]
-    Cut {
+    Truncated {
         size_bytes: u64,
         /// Size that the meta page requires, in bytes: pages × page size.
         expected_bytes: u128,
@@ -73,7 +73,7 @@ impl<'a> BoltFile<'a> {
         };
         let second = match (first, second) {
             (Ok(first), Ok(second)) if first.byte_order != second.byte_order => {
-                Err(MetaError::MixedByteOrder)
+                Err(MetaPageError::MixedByteOrder)
             }
             (_, second) => second,
         };
@@ -95,7 +95,7 @@ impl<'a> BoltFile<'a> {
 
     /// Returns the valid meta with the higher transaction ID.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &MetaPage {
         &self.meta
     }
 
@@ -117,7 +117,7 @@ impl<'a> BoltFile<'a> {
     }
 
     fn validate_meta(&self) -> Result<(), BoltOpenError> {
-        let Meta {
+        let MetaPage {
             high_water_mark,
             page_size,
             txid,
@@ -127,7 +127,7 @@ impl<'a> BoltFile<'a> {
         } = self.meta;
         let expected_bytes = u128::from(high_water_mark) * u128::from(page_size);
         if expected_bytes > u128::from(self.size_bytes) {
-            return Err(BoltOpenError::Cut {
+            return Err(BoltOpenError::Truncated {
                 size_bytes: self.size_bytes,
                 expected_bytes,
                 high_water_mark,
@@ -157,24 +157,29 @@ fn read_meta(
     file: &dyn ReadAt,
     size_bytes: u64,
     offset_bytes: u64,
-) -> Result<Result<Meta, MetaError>, BoltOpenError> {
+) -> Result<Result<MetaPage, MetaPageError>, BoltOpenError> {
     if offset_bytes + META_END as u64 > size_bytes {
-        return Ok(Err(MetaError::Cut));
+        return Ok(Err(MetaPageError::Truncated));
     }
     let mut page = [0; META_END];
     file.read_exact_at(&mut page, offset_bytes)
         .map_err(FileAccessError::read(offset_bytes))?;
-    Ok(Meta::parse(&page))
+    Ok(MetaPage::parse(&page))
 }
 
 /// Rejects a meta whose offset does not match its page size. Such a copy is part of a value or
 /// stale data.
-fn check_meta_offset(meta: Result<Meta, MetaError>, page_size: u64) -> Result<Meta, MetaError> {
+fn check_meta_offset(
+    meta: Result<MetaPage, MetaPageError>,
+    page_size: u64,
+) -> Result<MetaPage, MetaPageError> {
     match meta {
-        Ok(meta) if u64::from(meta.page_size) != page_size => Err(MetaError::Place {
-            expected: page_size,
-            found: meta.page_size,
-        }),
+        Ok(meta) if u64::from(meta.page_size) != page_size => {
+            Err(MetaPageError::PageSizeMismatch {
+                expected: page_size,
+                found: meta.page_size,
+            })
+        }
         other => other,
     }
 }
@@ -183,16 +188,16 @@ fn check_meta_offset(meta: Result<Meta, MetaError>, page_size: u64) -> Result<Me
 fn find_second_meta(
     file: &dyn ReadAt,
     size_bytes: u64,
-) -> Result<Result<Meta, MetaError>, BoltOpenError> {
-    let mut reported = MetaError::Cut;
+) -> Result<Result<MetaPage, MetaPageError>, BoltOpenError> {
+    let mut reported = MetaPageError::Truncated;
     for page_size in (10..=24).map(|bits| 1u64 << bits) {
         match check_meta_offset(read_meta(file, size_bytes, page_size)?, page_size) {
             Ok(meta) => return Ok(Ok(meta)),
             // A corrupt meta is a more specific problem than an offset without any meta.
-            Err(problem @ (MetaError::Checksum { .. } | MetaError::Version { .. })) => {
+            Err(problem @ (MetaPageError::Checksum { .. } | MetaPageError::Version { .. })) => {
                 reported = problem;
             }
-            Err(problem) if reported == MetaError::Cut => reported = problem,
+            Err(problem) if reported == MetaPageError::Truncated => reported = problem,
             Err(_) => {}
         }
     }

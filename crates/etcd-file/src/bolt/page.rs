@@ -75,8 +75,8 @@ impl Window {
         if self.buf.len() < bytes as usize {
             self.buf.resize(bytes as usize, 0);
         }
-        let wanted = self.buf.get_mut(..bytes as usize).unwrap_or_default();
-        file.read_exact_at(wanted, at)
+        let dest = self.buf.get_mut(..bytes as usize).unwrap_or_default();
+        file.read_exact_at(dest, at)
             .map_err(FileAccessError::read(at))?;
         self.valid_bytes = bytes;
         Ok(())
@@ -428,8 +428,8 @@ impl<'a> ElementValue<'a> {
                 window,
             } => {
                 let at = at.min(*len);
-                let piece = at_most.min(*len - at).min(WINDOW_BYTES);
-                window.get(*file, *start + at, piece, *start + *len)
+                let size = at_most.min(*len - at).min(WINDOW_BYTES);
+                window.get(*file, *start + at, size, *start + *len)
             }
         }
     }
@@ -437,8 +437,8 @@ impl<'a> ElementValue<'a> {
     /// Copies a range of the value. The caller must limit its length.
     pub fn read_range(&mut self, range: std::ops::Range<u64>) -> Result<Vec<u8>, FileAccessError> {
         let mut bytes = Vec::with_capacity(range.end.saturating_sub(range.start) as usize);
-        self.for_each_chunk(range.start, range.end, |piece| {
-            bytes.extend_from_slice(piece)
+        self.for_each_chunk(range.start, range.end, |chunk| {
+            bytes.extend_from_slice(chunk)
         })?;
         Ok(bytes)
     }
@@ -456,12 +456,12 @@ impl<'a> ElementValue<'a> {
         mut each: impl FnMut(&[u8]),
     ) -> Result<(), FileAccessError> {
         while at < end {
-            let piece = self.chunk(at, end - at)?;
-            if piece.is_empty() {
+            let chunk = self.chunk(at, end - at)?;
+            if chunk.is_empty() {
                 break;
             }
-            each(piece);
-            at += piece.len() as u64;
+            each(chunk);
+            at += chunk.len() as u64;
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Compares two sorted keyspaces in a single merge pass.
 
-use super::key_state::KeyState;
+use super::key_state::KeyMetadata;
 use super::live_keys::LiveKeys;
 use crate::access_error::report_progress;
-use crate::{FileAccessError, Progress};
+use crate::{FileAccessError, ProgressCallback};
 use serde::Serialize;
 use std::cmp::Ordering;
 
@@ -11,11 +11,11 @@ use std::cmp::Ordering;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyDifference {
     /// Only the first database has it.
-    Vanishes(KeyState),
+    Vanishes(KeyMetadata),
     /// Only the second database has it.
-    Returns(KeyState),
+    Returns(KeyMetadata),
     /// Both have it, with different values.
-    Differs { from: KeyState, to: KeyState },
+    Differs { from: KeyMetadata, to: KeyMetadata },
 }
 
 /// The kind of a [`KeyDifference`], without the key's state.
@@ -36,29 +36,29 @@ pub fn compare(
     from: &mut LiveKeys<'_>,
     to: &mut LiveKeys<'_>,
     on_change: &mut dyn FnMut(KeyDifference),
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<u64, FileAccessError> {
     let mut unchanged = 0;
-    let (mut one, mut other) = (from.next()?, to.next()?);
+    let (mut left, mut right) = (from.next()?, to.next()?);
     loop {
         report_progress(progress, 1)?;
-        let order = match (&one, &other) {
+        let order = match (&left, &right) {
             (None, None) => return Ok(unchanged),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
-            (Some(one), Some(other)) => one.key.cmp(&other.key),
+            (Some(left), Some(right)) => left.key.cmp(&right.key),
         };
-        let (taken, given) = (
-            one.take_if(|_| order.is_le()),
-            other.take_if(|_| order.is_ge()),
+        let (old, new) = (
+            left.take_if(|_| order.is_le()),
+            right.take_if(|_| order.is_ge()),
         );
         if order.is_le() {
-            one = from.next()?;
+            left = from.next()?;
         }
         if order.is_ge() {
-            other = to.next()?;
+            right = to.next()?;
         }
-        match (taken, given) {
+        match (old, new) {
             (Some(key), None) => on_change(KeyDifference::Vanishes(key)),
             (None, Some(key)) => on_change(KeyDifference::Returns(key)),
             (Some(from), Some(to)) if !from.has_same_value(&to) => {

@@ -3,7 +3,7 @@
 use super::key_state::MAX_KEY_BYTES;
 use crate::FileAccessError;
 use crate::bolt::{BoltOpenError, CursorError, RewriteError};
-use crate::mvcc::{RecordsError, Revision};
+use crate::mvcc::{KeyBucketError, Revision};
 use crate::new_cluster::DatabaseInfoError;
 use crate::raft::{WalError, WalTailProblem};
 
@@ -13,9 +13,9 @@ pub enum KeyspaceError {
     #[error(transparent)]
     Open(#[from] BoltOpenError),
     #[error(transparent)]
-    Records(#[from] RecordsError),
+    Records(#[from] KeyBucketError),
     #[error(transparent)]
-    Facts(#[from] DatabaseInfoError),
+    DatabaseInfo(#[from] DatabaseInfoError),
     #[error(transparent)]
     Log(#[from] WalError),
     #[error(
@@ -31,14 +31,14 @@ pub enum KeyspaceError {
     Tail(#[from] WalTailProblem),
     /// More entries, or more changed keys, than fit in the memory budget.
     #[error("the WAL is too far ahead of the database to replay: more than {limit} {what}")]
-    TooMuch { what: &'static str, limit: usize },
+    LimitExceeded { what: &'static str, limit: usize },
 }
 
 impl KeyspaceError {
     /// Extracts an I/O error or cancellation, or returns any other error unchanged as `Err`.
     pub fn failure(self) -> Result<FileAccessError, Self> {
         match self {
-            KeyspaceError::Records(RecordsError::Cursor(CursorError::Failed(failure)))
+            KeyspaceError::Records(KeyBucketError::Cursor(CursorError::Failed(failure)))
             | KeyspaceError::Open(BoltOpenError::Failed(failure)) => Ok(failure),
             error => Err(error),
         }
@@ -59,6 +59,6 @@ impl From<FileAccessError> for KeyspaceError {
 
 impl From<RewriteError> for KeyspaceError {
     fn from(error: RewriteError) -> Self {
-        KeyspaceError::Facts(error.into())
+        KeyspaceError::DatabaseInfo(error.into())
     }
 }

@@ -1,26 +1,26 @@
 //! Builds [`SortedKeys`] from records that arrive in revision order.
 
-use super::key_state::{KeyState, is_deleted};
-use super::sorted::{SortedKeys, SortedWriter};
-use crate::sorter::Sorter;
-use crate::{FileAccessError, ScratchSource};
+use super::key_state::{KeyMetadata, is_deleted};
+use super::sorted_keys_file::{SortedKeys, SortedWriter};
+use crate::external_sort::ExternalSorter;
+use crate::{FileAccessError, ScratchFileFactory};
 
 /// Keeps the newest record of each key.
 pub(super) struct KeySorter<'s> {
-    scratch: &'s dyn ScratchSource,
-    sorter: Sorter<'s>,
+    scratch: &'s dyn ScratchFileFactory,
+    sorter: ExternalSorter<'s>,
 }
 
 impl<'s> KeySorter<'s> {
-    pub(super) fn new(scratch: &'s dyn ScratchSource) -> Self {
+    pub(super) fn new(scratch: &'s dyn ScratchFileFactory) -> Self {
         KeySorter {
             scratch,
-            sorter: Sorter::keep_last(scratch),
+            sorter: ExternalSorter::keep_last(scratch),
         }
     }
 
     /// Adds a record, which must be newer than all previous ones.
-    pub(super) fn push(&mut self, state: &KeyState) -> Result<(), FileAccessError> {
+    pub(super) fn push(&mut self, state: &KeyMetadata) -> Result<(), FileAccessError> {
         let pushed = self.sorter.push(&state.key, &state.encode_numbers());
         pushed.map_err(FileAccessError::scratch)
     }
@@ -41,20 +41,21 @@ impl<'s> KeySorter<'s> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Scratch;
+    use crate::ScratchStorage;
     use crate::mvcc::{KeyHash, Revision};
     use std::collections::BTreeMap;
 
     #[test]
     fn keeps_newest_state_of_live_keys() {
-        let scratch = || -> std::io::Result<Box<dyn Scratch>> { Ok(Box::new(Vec::<u8>::new())) };
+        let scratch =
+            || -> std::io::Result<Box<dyn ScratchStorage>> { Ok(Box::new(Vec::<u8>::new())) };
         for records in [0, 1, 40, 700u64] {
             let mut sorter = KeySorter::new(&scratch);
             let mut wanted = BTreeMap::new();
             for number in 0..records {
                 let key = format!("key-{}", number * 7919 % 257).into_bytes();
                 let is_deleted = number % 5 == 0;
-                let state = KeyState {
+                let state = KeyMetadata {
                     key: key.clone(),
                     mod_revision: Revision {
                         main: number.cast_signed(),
@@ -75,7 +76,7 @@ mod tests {
             let mut reader = sorted.reader();
             let mut found = Vec::new();
             while let Some(record) = reader.next().unwrap() {
-                found.push(KeyState::decode(record).unwrap());
+                found.push(KeyMetadata::decode(record).unwrap());
             }
             for (key, state) in &wanted {
                 assert_eq!(sorted.get(key).unwrap(), *state);

@@ -15,7 +15,7 @@ pub(super) type LabelId = u16;
 
 /// The newest record of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyState {
+pub struct KeyMetadata {
     pub key: Vec<u8>,
     pub mod_revision: Revision,
     pub create_revision: i64,
@@ -29,7 +29,7 @@ pub struct KeyState {
     pub(super) is_deleted: bool,
 }
 
-impl KeyState {
+impl KeyMetadata {
     /// Encodes every field except the key.
     pub(super) fn encode_numbers(&self) -> Vec<u8> {
         let numbers: [u64; NUMBERS] = [
@@ -65,7 +65,7 @@ impl KeyState {
             low,
             last,
         ] = fields.map(u64::from_le_bytes);
-        Ok(KeyState {
+        Ok(KeyMetadata {
             key: key.into(),
             mod_revision: Revision {
                 main: main.cast_signed(),
@@ -84,9 +84,9 @@ impl KeyState {
     /// Returns whether both records look the same to a client.
     #[must_use]
     pub fn is_same_version(&self, other: &Self) -> bool {
-        let metadata = |one: &Self| {
-            let modified = one.mod_revision.main;
-            (modified, one.create_revision, one.version, one.lease)
+        let metadata = |state: &Self| {
+            let modified = state.mod_revision.main;
+            (modified, state.create_revision, state.version, state.lease)
         };
         metadata(self) == metadata(other) && self.has_same_value(other)
     }

@@ -1,9 +1,9 @@
 //! Merges a database's keys with the changes replayed from its WAL.
 
-use super::ReplayOutcome;
-use super::key_state::{KeyState, encoded_key};
-use super::replay::ReplayedKey;
-use super::sorted::{SortedKeys, SortedReader};
+use super::WalReplayOutcome;
+use super::key_state::{KeyMetadata, encoded_key};
+use super::sorted_keys_file::{SortedKeys, SortedReader};
+use super::wal_replay::ReplayedKey;
 use crate::FileAccessError;
 use std::collections::btree_map::Range;
 use std::iter::Peekable;
@@ -15,19 +15,19 @@ pub struct LiveKeys<'k> {
 }
 
 impl<'k> LiveKeys<'k> {
-    /// Iterates over `base` with the changes in `log` applied.
+    /// Iterates over `base` with the changes in `replayed` applied.
     #[must_use]
-    pub fn new(base: &'k SortedKeys, log: &'k ReplayOutcome) -> Self {
+    pub fn new(base: &'k SortedKeys, replayed: &'k WalReplayOutcome) -> Self {
         LiveKeys {
             base: base.reader(),
-            changed: log.changed.range::<[u8], _>(..).peekable(),
+            changed: replayed.changed.range::<[u8], _>(..).peekable(),
         }
     }
 
     /// Returns the next key.
     // Not an `Iterator`, because iteration cannot continue after an error.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<Option<KeyState>, FileAccessError> {
+    pub fn next(&mut self) -> Result<Option<KeyMetadata>, FileAccessError> {
         loop {
             let Some(record) = self.base.peek()? else {
                 match self.changed.next() {
@@ -39,7 +39,7 @@ impl<'k> LiveKeys<'k> {
             let key = encoded_key(record);
             let is_stored = |changed: &(&Vec<u8>, _)| changed.0.as_slice() <= key;
             let Some((changed_key, changed)) = self.changed.next_if(is_stored) else {
-                return self.base.next()?.map(KeyState::decode).transpose();
+                return self.base.next()?.map(KeyMetadata::decode).transpose();
             };
             if changed_key == key {
                 self.base.next()?;

@@ -2,27 +2,27 @@
 //!
 //! etcd stores every change in revision order, but a comparison needs the newest record of each key
 //! in key order. So the records are sorted in a scratch file ([`read`]), overlaid with the changes
-//! from the WAL ([`ReplayOutcome`]) and compared in one merge pass ([`compare`]).
+//! from the WAL ([`WalReplayOutcome`]) and compared in one merge pass ([`compare`]).
 
 mod compare;
 mod error;
-mod fingerprints;
+mod filter_keys;
 mod key_sorter;
 mod key_state;
 mod live_keys;
-mod lookup;
-mod read;
-mod replay;
-mod select;
-mod sorted;
+mod scan_keys;
+mod sorted_keys_file;
+mod value_fingerprints;
+mod value_lookup;
+mod wal_replay;
 
 pub use compare::{KeyDifference, KeyDifferenceKind, compare};
 pub use error::KeyspaceError;
-pub use fingerprints::{LabelFn, ValueFingerprinter};
-pub use key_state::{KeyState, MAX_KEY_BYTES};
+pub use filter_keys::{RecordsByRevision, select};
+pub use key_state::{KeyMetadata, MAX_KEY_BYTES};
 pub use live_keys::LiveKeys;
-pub use lookup::{KeyFilter, map_newest_values, newest_values, values_at};
-pub use read::read;
-pub use replay::{ReplayOutcome, ReplayStop, replay, replay_up_to};
-pub use select::{RecordsByRevision, select};
-pub use sorted::SortedKeys;
+pub use scan_keys::read;
+pub use sorted_keys_file::SortedKeys;
+pub use value_fingerprints::{ValueFingerprinter, ValueLabelFn};
+pub use value_lookup::{KeyFilter, map_newest_values, newest_values, values_at};
+pub use wal_replay::{SkippedWalEntries, WalReplayOutcome, replay, replay_up_to};

@@ -6,18 +6,18 @@
 //! hashed revision. The content check has already marked those, so one pass is enough.
 
 use super::ContentSummary;
-use super::buckets::KEY_BUCKET;
-use super::content::LiveRecords;
-use super::records::{RecordsError, for_each_record};
+use super::bucket_names::KEY_BUCKET;
+use super::content_check::LiveRecords;
+use super::record_scan::{KeyBucketError, for_each_record};
 use crate::bolt::BoltFile;
-use crate::{FileAccessError, Progress};
+use crate::{FileAccessError, ProgressCallback};
 use crc32c::crc32c_append;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HashKvError {
     #[error(transparent)]
-    Records(#[from] RecordsError),
+    Records(#[from] KeyBucketError),
     #[error(
         "too many records to hash within the memory limit (more than {})",
         LiveRecords::MAX
@@ -39,7 +39,7 @@ pub fn hash_kv(
     bolt: &BoltFile<'_>,
     summary: &ContentSummary,
     compact_revision: i64,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<u32, HashKvError> {
     let mut hash = crc32c_append(0, KEY_BUCKET);
     let mut index = 0;
@@ -55,7 +55,7 @@ pub fn hash_kv(
         if !dropped {
             hash = crc32c_append(hash, raw_key);
             let len = value.len();
-            value.for_each_chunk(0, len, |piece| hash = crc32c_append(hash, piece))?;
+            value.for_each_chunk(0, len, |chunk| hash = crc32c_append(hash, chunk))?;
         }
         Ok::<_, HashKvError>(())
     })?;

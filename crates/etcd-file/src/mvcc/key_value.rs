@@ -5,7 +5,7 @@
 
 use crate::FileAccessError;
 use crate::bolt::ElementValue;
-use crate::wire::{MAX_FIELD_NUMBER, varint};
+use crate::protobuf_wire::{MAX_FIELD_NUMBER, varint};
 use std::ops::Range;
 
 /// The maximum size of a field's tag and length, which are both varints.
@@ -87,13 +87,13 @@ impl KeyValue {
                     if bytes > len - start {
                         return Err(malformed("field extends past the end of the record"));
                     }
-                    let place = start..start + bytes;
+                    let range = start..start + bytes;
                     match field {
-                        1 => out.key = place.clone(),
-                        5 => out.value = place.clone(),
+                        1 => out.key = range.clone(),
+                        5 => out.value = range.clone(),
                         _ => {}
                     }
-                    place.end
+                    range.end
                 }
                 FIXED64 => offset_after(rest) + 8,
                 FIXED32 => offset_after(rest) + 4,

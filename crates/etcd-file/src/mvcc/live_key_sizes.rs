@@ -4,9 +4,9 @@
 //! need not be read.
 
 use super::ContentSummary;
-use super::content::LiveRecords;
-use super::records::{RecordsError, decode_record, for_each_record};
-use crate::Progress;
+use super::content_check::LiveRecords;
+use super::record_scan::{KeyBucketError, decode_record, for_each_record};
+use crate::ProgressCallback;
 use crate::bolt::BoltFile;
 
 /// The length of the key prefix that is reported, which is enough to identify the resource.
@@ -25,9 +25,9 @@ pub type LiveKeyCallback<'e> = &'e mut dyn FnMut(&[u8], u64, Option<&[u8]>) -> b
 pub fn for_each_live_key(
     bolt: &BoltFile<'_>,
     summary: &ContentSummary,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
     each: LiveKeyCallback<'_>,
-) -> Result<bool, RecordsError> {
+) -> Result<bool, KeyBucketError> {
     if summary.records > LiveRecords::MAX {
         return Ok(false);
     }
@@ -43,15 +43,15 @@ pub fn for_each_live_key(
         let bytes = |range: &std::ops::Range<u64>| range.end.saturating_sub(range.start);
         let end = stored.key.end.min(stored.key.start + KEY_PREFIX_BYTES);
         key.clear();
-        value.for_each_chunk(stored.key.start, end, |piece| key.extend_from_slice(piece))?;
-        let all_bytes = bytes(&stored.key) + bytes(&stored.value);
-        if each(&key, all_bytes, None) && bytes(&stored.value) <= MAX_VALUE_BYTES {
+        value.for_each_chunk(stored.key.start, end, |chunk| key.extend_from_slice(chunk))?;
+        let total_bytes = bytes(&stored.key) + bytes(&stored.value);
+        if each(&key, total_bytes, None) && bytes(&stored.value) <= MAX_VALUE_BYTES {
             content.clear();
             let (start, end) = (stored.value.start, stored.value.end);
-            value.for_each_chunk(start, end, |piece| content.extend_from_slice(piece))?;
-            each(&key, all_bytes, Some(&content));
+            value.for_each_chunk(start, end, |chunk| content.extend_from_slice(chunk))?;
+            each(&key, total_bytes, Some(&content));
         }
-        Ok::<_, RecordsError>(())
+        Ok::<_, KeyBucketError>(())
     })?;
     Ok(true)
 }

@@ -2,29 +2,29 @@
 //! change, plus members, leases, users, alarms and the applied raft index (etcd-io/etcd:
 //! `server/storage/schema`, `server/storage/mvcc`).
 //!
-//! - `revision`, `key_value`, `records`: record decoding and iteration.
-//! - `content`: the content check, built on `key_chains`, `gaps`, `keys`, `startup_checks` and `captured_values`.
+//! - `revision`, `key_value`, `record_scan`: record decoding and iteration.
+//! - `content_check`: the content check, built on `key_history_check`, `revision_gaps`, `key_tracker`, `startup_checks` and `capture_key_values`.
 //! - `hash_kv`, `live_key_sizes`: HashKV and the sizes of live keys.
 
-pub(crate) mod buckets;
-mod captured_values;
-mod content;
-mod gaps;
+pub(crate) mod bucket_names;
+mod capture_key_values;
+mod content_check;
 mod hash_kv;
-mod key_chains;
+mod key_history_check;
+mod key_tracker;
 mod key_value;
-mod keys;
 mod live_key_sizes;
-mod records;
+mod record_scan;
 mod revision;
+mod revision_gaps;
 pub(crate) mod startup_checks;
 
-pub use captured_values::CapturedValues;
-pub use content::{ContentChecker, ContentSummary};
+pub use capture_key_values::CapturedKeyValues;
+pub use content_check::{ContentChecker, ContentSummary};
 pub use hash_kv::{HashKvError, hash_kv};
+pub(crate) use key_tracker::{KeyHash, KeyHasher};
 pub use key_value::{KeyValue, KeyValueDecodeError};
-pub(crate) use keys::{KeyHash, KeyHasher};
 pub use live_key_sizes::{LiveKeyCallback, for_each_live_key};
-pub use records::RecordsError;
-pub(crate) use records::{decode_record, for_each_record};
-pub use revision::{RecordKey, Revision, RevisionError};
+pub use record_scan::KeyBucketError;
+pub(crate) use record_scan::{decode_record, for_each_record};
+pub use revision::{ParseRevisionError, Revision, RevisionKey};

@@ -41,14 +41,14 @@ impl Revision {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecordKey {
+pub struct RevisionKey {
     pub revision: Revision,
     pub tombstone: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum RevisionError {
+pub enum ParseRevisionError {
     #[error("revision is {found} bytes, expected {REVISION_BYTES} (or one more for a tombstone)")]
     Length { found: usize },
     #[error("revision separator (byte {SEPARATOR_AT}) is {found:#04x}, expected {SEPARATOR:#04x}")]
@@ -59,8 +59,8 @@ pub enum RevisionError {
     Negative { found: Revision },
 }
 
-impl RecordKey {
-    /// Encodes the key. This is the inverse of [`RecordKey::parse`].
+impl RevisionKey {
+    /// Encodes the key. This is the inverse of [`RevisionKey::parse`].
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let mut key = self.revision.to_key();
@@ -69,29 +69,29 @@ impl RecordKey {
     }
 
     /// Parses a key of the `key` bucket.
-    pub fn parse(key: &[u8]) -> Result<Self, RevisionError> {
-        let wrong_length = RevisionError::Length { found: key.len() };
+    pub fn parse(key: &[u8]) -> Result<Self, ParseRevisionError> {
+        let wrong_length = ParseRevisionError::Length { found: key.len() };
         let (bytes, mark) = key
             .split_first_chunk::<REVISION_BYTES>()
             .ok_or(wrong_length)?;
         let tombstone = match mark {
             [] => false,
             [TOMBSTONE] => true,
-            [found] => return Err(RevisionError::Mark { found: *found }),
+            [found] => return Err(ParseRevisionError::Mark { found: *found }),
             _ => return Err(wrong_length),
         };
         let [m0, m1, m2, m3, m4, m5, m6, m7, separator, sub @ ..] = *bytes;
         if separator != SEPARATOR {
-            return Err(RevisionError::Separator { found: separator });
+            return Err(ParseRevisionError::Separator { found: separator });
         }
         let revision = Revision {
             main: i64::from_be_bytes([m0, m1, m2, m3, m4, m5, m6, m7]),
             sub: i64::from_be_bytes(sub),
         };
         if revision.main < 0 || revision.sub < 0 {
-            return Err(RevisionError::Negative { found: revision });
+            return Err(ParseRevisionError::Negative { found: revision });
         }
-        Ok(RecordKey {
+        Ok(RevisionKey {
             revision,
             tombstone,
         })
@@ -111,11 +111,11 @@ mod tests {
         let revision = Revision { main: 7, sub: 2 };
         assert_eq!(revision.to_key(), key(7, 2, b""));
         for tombstone in [false, true] {
-            let record = RecordKey {
+            let record = RevisionKey {
                 revision,
                 tombstone,
             };
-            assert_eq!(RecordKey::parse(&record.to_bytes()), Ok(record));
+            assert_eq!(RevisionKey::parse(&record.to_bytes()), Ok(record));
         }
     }
 
@@ -123,15 +123,15 @@ mod tests {
     fn parses_puts_and_tombstones() {
         let revision = Revision { main: 7, sub: 2 };
         assert_eq!(
-            RecordKey::parse(&key(7, 2, b"")),
-            Ok(RecordKey {
+            RevisionKey::parse(&key(7, 2, b"")),
+            Ok(RevisionKey {
                 revision,
                 tombstone: false
             })
         );
         assert_eq!(
-            RecordKey::parse(&key(7, 2, b"t")),
-            Ok(RecordKey {
+            RevisionKey::parse(&key(7, 2, b"t")),
+            Ok(RevisionKey {
                 revision,
                 tombstone: true
             })
@@ -149,7 +149,7 @@ mod tests {
             (key(7, -2, b""), "revision 7/-2 is negative"),
             ([0; 17].to_vec(), "revision separator (byte 8) is 0x00"),
         ] {
-            let error = RecordKey::parse(&bytes).unwrap_err().to_string();
+            let error = RevisionKey::parse(&bytes).unwrap_err().to_string();
             assert!(error.starts_with(reason), "{error}");
         }
     }

@@ -3,8 +3,8 @@
 //! For each rule, some version from 3.4 to 3.7 was observed to crash or lose data.
 
 use crate::finding::printable;
-use crate::wire::WireFieldType::{Bytes, Message, Number};
-use crate::wire::{self, WireFieldType, WireValue};
+use crate::protobuf_wire::WireFieldType::{Bytes, Message, Number};
+use crate::protobuf_wire::{self, WireFieldType, WireValue};
 use serde_json::Value as Json;
 
 /// `User` in `api/authpb/auth.proto`: name, password, roles, options.
@@ -29,8 +29,8 @@ fn error(problem: impl Into<String>) -> Result<(), StartupProblem> {
     Err(StartupProblem::Error(problem.into()))
 }
 
-fn undecodable(what: &str, problem: impl std::fmt::Display) -> StartupProblem {
-    StartupProblem::Error(format!("etcd cannot decode {what}: {problem}"))
+fn undecodable(subject: &str, problem: impl std::fmt::Display) -> StartupProblem {
+    StartupProblem::Error(format!("etcd cannot decode {subject}: {problem}"))
 }
 
 /// Checks a lease's ID, TTL and RemainingTTL (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
@@ -38,12 +38,12 @@ pub(super) fn check_lease(key: &[u8], value: &[u8]) -> Result<(), StartupProblem
     let Ok(id) = <[u8; 8]>::try_from(key).map(i64::from_be_bytes) else {
         return error(format!("lease ID is {} bytes, expected 8", key.len()));
     };
-    let numbers =
-        wire::read_varint_fields(value).map_err(|problem| undecodable("this lease", problem))?;
-    let [own_id, ttl_s, remaining_s] = numbers.map(u64::cast_signed);
-    if own_id != id || id == 0 {
+    let numbers = protobuf_wire::read_varint_fields(value)
+        .map_err(|problem| undecodable("this lease", problem))?;
+    let [stored_id, ttl_s, remaining_s] = numbers.map(u64::cast_signed);
+    if stored_id != id || id == 0 {
         return error(format!(
-            "lease {id:x}: stored ID {own_id:x} is zero or does not match the key"
+            "lease {id:x}: stored ID {stored_id:x} is zero or does not match the key"
         ));
     }
     if ttl_s > MAX_TTL_S || remaining_s > MAX_TTL_S {
@@ -59,8 +59,8 @@ pub(super) fn check_lease(key: &[u8], value: &[u8]) -> Result<(), StartupProblem
 /// Parses a key of the `alarm` bucket into a member ID and an alarm type (`AlarmMember` in
 /// `api/etcdserverpb/rpc.proto`).
 pub(crate) fn parse_alarm(key: &[u8]) -> Result<(u64, u64), StartupProblem> {
-    let [member, alarm] =
-        wire::read_varint_fields(key).map_err(|problem| undecodable("this alarm", problem))?;
+    let [member, alarm] = protobuf_wire::read_varint_fields(key)
+        .map_err(|problem| undecodable("this alarm", problem))?;
     Ok((member, alarm))
 }
 
@@ -86,7 +86,7 @@ pub(super) fn check_auth(key: &[u8], value: &[u8]) -> Result<(), StartupProblem>
 pub(super) fn check_user(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     let mut name: &[u8] = &[];
     let mut is_text = true;
-    wire::read(value, USER, &mut |field, content| match (field, content) {
+    protobuf_wire::read(value, USER, &mut |field, content| match (field, content) {
         (1, WireValue::Bytes(bytes)) => name = bytes,
         (3, WireValue::Bytes(bytes)) => is_text &= std::str::from_utf8(bytes).is_ok(),
         _ => {}
@@ -104,7 +104,7 @@ pub(super) fn check_user(key: &[u8], value: &[u8]) -> Result<(), StartupProblem>
 /// Checks an entry of the `authRoles` bucket.
 pub(super) fn check_role(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     let mut name: &[u8] = &[];
-    wire::read(value, ROLE, &mut |field, content| {
+    protobuf_wire::read(value, ROLE, &mut |field, content| {
         if let (1, WireValue::Bytes(bytes)) = (field, content) {
             name = bytes;
         }
@@ -113,13 +113,13 @@ pub(super) fn check_role(key: &[u8], value: &[u8]) -> Result<(), StartupProblem>
     check_name(key, name, "role")
 }
 
-fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), StartupProblem> {
+fn check_name(key: &[u8], name: &[u8], subject: &str) -> Result<(), StartupProblem> {
     if key == name {
         return Ok(());
     }
     let (key, name) = (printable(key), printable(name));
     error(format!(
-        "{what} \"{key}\": stored name \"{name}\" does not match the key"
+        "{subject} \"{key}\": stored name \"{name}\" does not match the key"
     ))
 }
 
@@ -159,7 +159,7 @@ fn check_downgrade(value: &[u8]) -> Result<(), StartupProblem> {
     for (name, value) in fields {
         match (name.to_lowercase().as_str(), value) {
             ("target-version", Json::String(version)) => target = version,
-            ("enabled", Json::Bool(is)) => enabled = is,
+            ("enabled", Json::Bool(flag)) => enabled = flag,
             ("target-version" | "enabled", Json::Null) => {}
             ("target-version" | "enabled", _) => {
                 return error(format!("downgrade state: {name} has the wrong type"));
@@ -197,8 +197,8 @@ pub(super) fn check_storage_version(value: &[u8]) -> Result<(), StartupProblem> 
     Ok(())
 }
 
-/// Returns whether `text` is `X.Y.Z` without leading zeros. With `of_etcd_3`, `X` must be 3.
-fn is_version(text: &[u8], of_etcd_3: bool) -> bool {
+/// Returns whether `text` is `X.Y.Z` without leading zeros. With `require_v3`, `X` must be 3.
+fn is_version(text: &[u8], require_v3: bool) -> bool {
     const MAX_DIGITS: usize = 9;
     let is_number = |part: &[u8]| {
         (1..=MAX_DIGITS).contains(&part.len())
@@ -208,5 +208,5 @@ fn is_version(text: &[u8], of_etcd_3: bool) -> bool {
     let parts: Vec<_> = text.split(|byte| *byte == b'.').collect();
     parts.len() == 3
         && parts.iter().all(|part| is_number(part))
-        && !(of_etcd_3 && parts.first() != Some(&&b"3"[..]))
+        && !(require_v3 && parts.first() != Some(&&b"3"[..]))
 }

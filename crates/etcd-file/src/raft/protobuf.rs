@@ -1,7 +1,7 @@
 //! Encodes protobuf fields, including zero values, as etcd does up to 3.6. Every version accepts
 //! them.
 
-use crate::wire::write_varint;
+use crate::protobuf_wire::write_varint;
 
 /// Appends a varint field.
 pub(super) fn number(message: &mut Vec<u8>, field: u64, value: u64) {

@@ -1,8 +1,8 @@
 //! Decodes a WAL (etcd-io/etcd: `server/storage/wal/{decoder,wal}.go`).
 
 use super::wal_writer::{CRC, ENTRY, METADATA, SNAPSHOT, STATE};
-use crate::wire::WireFieldType::{Bytes, Number};
-use crate::wire::{self, WireFieldType, WireValue};
+use crate::protobuf_wire::WireFieldType::{Bytes, Number};
+use crate::protobuf_wire::{self, WireFieldType, WireValue};
 use crate::{FileAccessError, ReadAt};
 
 /// An upper bound on etcd's request size, which defaults to 1.5 MiB.
@@ -68,9 +68,9 @@ pub struct WalEnd {
 
 /// Why reading ends at a record of the WAL.
 #[derive(Debug, thiserror::Error)]
-pub enum RecordError {
+pub enum WalRecordError {
     #[error("malformed record: {0}")]
-    Malformed(#[from] wire::InvalidMessage),
+    Malformed(#[from] protobuf_wire::InvalidProtobuf),
     /// The checksum of the preceding records differs from the stored one.
     #[error("running checksum is {0:08x}, expected {1:08x}")]
     RunningChecksum(u32, u32),
@@ -133,7 +133,7 @@ pub(super) fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
 /// end is not an error.
 pub fn read_wal(
     segments: &[WalSegment<'_>],
-    on_record: &mut dyn FnMut(WalRecord<'_>) -> Result<(), RecordError>,
+    on_record: &mut dyn FnMut(WalRecord<'_>) -> Result<(), WalRecordError>,
 ) -> Result<WalEnd, WalError> {
     let mut reader = Reader {
         crc: 0,
@@ -161,7 +161,7 @@ pub fn read_wal(
 struct Reader<'r> {
     crc: u32,
     buf: Vec<u8>,
-    on_record: &'r mut dyn FnMut(WalRecord<'_>) -> Result<(), RecordError>,
+    on_record: &'r mut dyn FnMut(WalRecord<'_>) -> Result<(), WalRecordError>,
 }
 
 impl Reader<'_> {
@@ -205,12 +205,12 @@ impl Reader<'_> {
                 0 => (frame, 0),
                 marked => (frame & ((1 << 56) - 1), marked & 7),
             };
-            let whole = len.saturating_add(padding);
+            let padded_len = len.saturating_add(padding);
             let rest = size_bytes - at - FRAME_BYTES;
-            if whole > rest || len > MAX_RECORD_BYTES {
+            if padded_len > rest || len > MAX_RECORD_BYTES {
                 let problem =
                     format!("invalid record length {len} ({rest} bytes left in the segment)");
-                return if is_last && whole > rest {
+                return if is_last && padded_len > rest {
                     Ok(end(true))
                 } else {
                     Err(damaged(problem))
@@ -220,18 +220,18 @@ impl Reader<'_> {
             let data_at = at + FRAME_BYTES;
             read(&mut self.buf, data_at)?;
             match self.record() {
-                Ok(()) => at = data_at + whole,
+                Ok(()) => at = data_at + padded_len,
                 Err(_) if is_last && has_empty_sector(&self.buf, data_at) => return Ok(end(true)),
                 Err(problem) => return Err(damaged(problem.to_string())),
             }
         }
     }
 
-    fn record(&mut self) -> Result<(), RecordError> {
+    fn record(&mut self) -> Result<(), WalRecordError> {
         let (mut kind, mut crc) = (0, 0);
         let mut data: &[u8] = &[];
         const FIELDS: &[WireFieldType] = &[Number, Number, Bytes];
-        wire::read(
+        protobuf_wire::read(
             &self.buf,
             FIELDS,
             &mut |field, content| match (field, content) {
@@ -244,19 +244,19 @@ impl Reader<'_> {
         if kind == CRC {
             // Each segment starts with a CRC record.
             if self.crc != 0 && self.crc != crc {
-                return Err(RecordError::RunningChecksum(self.crc, crc));
+                return Err(WalRecordError::RunningChecksum(self.crc, crc));
             }
             self.crc = crc;
             return Ok(());
         }
         let computed = crc32c::crc32c_append(self.crc, data);
         if computed != crc {
-            return Err(RecordError::Checksum(computed, crc));
+            return Err(WalRecordError::Checksum(computed, crc));
         }
         self.crc = computed;
         let record = match kind {
             METADATA => {
-                let [member_id, cluster_id] = wire::read_varint_fields(data)?;
+                let [member_id, cluster_id] = protobuf_wire::read_varint_fields(data)?;
                 WalRecord::Metadata {
                     member_id,
                     cluster_id,
@@ -264,20 +264,20 @@ impl Reader<'_> {
             }
             ENTRY => WalRecord::Entry(entry(data)?),
             STATE => {
-                let [term, vote, commit] = wire::read_varint_fields(data)?;
+                let [term, vote, commit] = protobuf_wire::read_varint_fields(data)?;
                 WalRecord::State { term, vote, commit }
             }
             SNAPSHOT => snapshot(data)?,
-            _ => return Err(RecordError::UnknownType(kind)),
+            _ => return Err(WalRecordError::UnknownType(kind)),
         };
         (self.on_record)(record)
     }
 }
 
-fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, RecordError> {
+fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, WalRecordError> {
     const FIELDS: &[WireFieldType] = &[Number, Number, Number, Bytes];
     let mut entry = WalEntry::default();
-    wire::read(
+    protobuf_wire::read(
         bytes,
         FIELDS,
         &mut |field, content| match (field, content) {
@@ -291,9 +291,9 @@ fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, RecordError> {
     Ok(entry)
 }
 
-fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, RecordError> {
+fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, WalRecordError> {
     let (mut index, mut term, mut config) = (0, 0, &[][..]);
-    wire::read(
+    protobuf_wire::read(
         bytes,
         &[Number, Number, Bytes],
         &mut |field, content| match (field, content) {
@@ -304,7 +304,7 @@ fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, RecordError> {
         },
     )?;
     let mut voters = Vec::new();
-    wire::read(config, &[Number], &mut |_, content| {
+    protobuf_wire::read(config, &[Number], &mut |_, content| {
         if let WireValue::Number(id) = content {
             voters.push(id);
         }
@@ -385,19 +385,19 @@ mod tests {
     #[test]
     fn truncated_wal_yields_a_prefix() {
         let bytes = log();
-        let whole = read_all(&[(WalWriter::FILE_NAME, bytes.clone())])
+        let padded_len = read_all(&[(WalWriter::FILE_NAME, bytes.clone())])
             .unwrap()
             .0;
         for len in 0..bytes.len() {
             let (records, _) = read_all(&[(WalWriter::FILE_NAME, bytes[..len].to_vec())]).unwrap();
-            assert_eq!(records, whole[..records.len()], "{len}");
+            assert_eq!(records, padded_len[..records.len()], "{len}");
         }
     }
 
     #[test]
     fn detects_bit_flips_in_checksummed_data() {
         let bytes = log();
-        let whole = read_all(&[(WalWriter::FILE_NAME, bytes.clone())])
+        let padded_len = read_all(&[(WalWriter::FILE_NAME, bytes.clone())])
             .unwrap()
             .0;
         // The checksum covers only the data, so etcd does not detect a changed record type either.
@@ -413,7 +413,7 @@ mod tests {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;
                 if let Ok((records, _)) = read_all(&[(WalWriter::FILE_NAME, flipped)]) {
-                    assert!(whole.starts_with(&records), "byte {at} bit {bit}");
+                    assert!(padded_len.starts_with(&records), "byte {at} bit {bit}");
                 }
             }
         }

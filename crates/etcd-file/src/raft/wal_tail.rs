@@ -1,7 +1,7 @@
 //! Finds the tail of a WAL: the entries after the last one that a database has applied.
 
 use super::wal_reader::{
-    RecordError, WalEnd, WalEntry, WalError, WalRecord, WalSegment, parse_segment_name, read_wal,
+    WalEnd, WalEntry, WalError, WalRecord, WalRecordError, WalSegment, parse_segment_name, read_wal,
 };
 
 /// `EntryConfChangeV2` in `raftpb/raft.proto`.
@@ -94,10 +94,10 @@ impl<'t, 's> WalTail<'t, 's> {
         tail
     }
 
-    fn take_entry(&mut self, position: u64, entry: &WalEntry<'_>) -> Result<(), RecordError> {
+    fn take_entry(&mut self, position: u64, entry: &WalEntry<'_>) -> Result<(), WalRecordError> {
         // The checksum does not cover the record type, so this may not really be an entry.
         if entry.kind > LAST_ENTRY_KIND || !entry.is_request() && entry.data.is_empty() {
-            return Err(RecordError::InvalidEntry(entry.index));
+            return Err(WalRecordError::InvalidEntry(entry.index));
         }
         if entry.index > self.last_index().saturating_add(1) {
             return self.stop_at_gap(entry.index);
@@ -110,17 +110,21 @@ impl<'t, 's> WalTail<'t, 's> {
     }
 
     /// A snapshot from the leader replaces the log, including entries that were never committed.
-    fn take_snapshot(&mut self, index: u64, term: u64) -> Result<(), RecordError> {
+    fn take_snapshot(&mut self, index: u64, term: u64) -> Result<(), WalRecordError> {
         let Some(offset) = index.saturating_sub(self.applied).checked_sub(1) else {
             // Terms never decrease along a log, so these entries are those of a deposed leader.
-            if self.entries.first().is_some_and(|(_, own)| *own < term) {
+            if self
+                .entries
+                .first()
+                .is_some_and(|(_, entry_term)| *entry_term < term)
+            {
                 self.entries.clear();
                 self.commit = self.commit.min(self.applied);
             }
             return Ok(());
         };
         match self.entries.get(offset as usize) {
-            Some((_, own)) if *own == term => Ok(()),
+            Some((_, entry_term)) if *entry_term == term => Ok(()),
             _ => {
                 let committed = self.commit.saturating_sub(self.applied);
                 self.entries.truncate(committed as usize);
@@ -129,10 +133,10 @@ impl<'t, 's> WalTail<'t, 's> {
         }
     }
 
-    fn stop_at_gap(&mut self, next: u64) -> Result<(), RecordError> {
+    fn stop_at_gap(&mut self, next: u64) -> Result<(), WalRecordError> {
         let last = self.last_index();
         self.problem = Some(WalTailProblem::Gap { last, next });
-        Err(RecordError::Stopped)
+        Err(WalRecordError::Stopped)
     }
 
     fn last_index(&self) -> u64 {
@@ -157,18 +161,18 @@ impl<'t, 's> WalTail<'t, 's> {
 
     /// Rereads the entries in order. Fails if the WAL has changed or become unreadable.
     pub fn for_each_entry(&self, on_entry: &mut dyn FnMut(&WalEntry<'_>)) -> Result<(), WalError> {
-        let mut wanted = self.entries.iter().peekable();
+        let mut remaining = self.entries.iter().peekable();
         let mut position = 0;
         let read = read_wal(self.segments, &mut |record| {
             if let WalRecord::Entry(entry) = record {
                 position += 1;
-                if wanted.next_if(|(next, _)| *next == position).is_some() {
+                if remaining.next_if(|(next, _)| *next == position).is_some() {
                     on_entry(&entry);
                 }
             }
-            wanted.peek().map(|_| ()).ok_or(RecordError::Stopped)
+            remaining.peek().map(|_| ()).ok_or(WalRecordError::Stopped)
         });
-        match (wanted.peek(), read) {
+        match (remaining.peek(), read) {
             (None, _) => Ok(()),
             (Some(_), Err(error)) => Err(error),
             (Some(_), Ok(_)) => Err(WalError::Changed),

@@ -1,6 +1,6 @@
 //! Encodes the WAL of a new cluster that starts from an existing database.
 
-use super::config::{encode_add_member, encode_conf_state};
+use super::conf_change::{encode_add_member, encode_conf_state};
 use super::protobuf;
 use crate::membership::MemberIdentity;
 

@@ -1,9 +1,9 @@
 //! Tests that the seeds of the fuzz targets are up to date, and that no input in the corpus causes
 //! a panic.
 
-use etcd_file::Scratch;
-use etcd_file::check::{FileOrigin, check};
-use etcd_file::mvcc::{KeyValue, RecordKey};
+use etcd_file::ScratchStorage;
+use etcd_file::check::{DatabaseFileKind, check};
+use etcd_file::mvcc::{KeyValue, RevisionKey};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use test_support::bolt_file::{BoltFileOptions, write};
@@ -101,13 +101,13 @@ fn the_seeds_of_the_fuzz_targets_are_up_to_date() {
 
 #[test]
 fn no_seed_makes_anything_panic() {
-    let scratch = || -> std::io::Result<Box<dyn Scratch>> { Ok(Box::new(Vec::<u8>::new())) };
+    let scratch = || -> std::io::Result<Box<dyn ScratchStorage>> { Ok(Box::new(Vec::<u8>::new())) };
     for target in ["bolt", "revision", "value", "trailer"] {
         for entry in std::fs::read_dir(corpus(target)).unwrap() {
             let bytes = std::fs::read(entry.unwrap().path()).unwrap();
-            let _ = RecordKey::parse(&bytes);
+            let _ = RevisionKey::parse(&bytes);
             let _ = KeyValue::decode(&mut etcd_file::bolt::ElementValue::from_slice(&bytes));
-            let checked = check(&bytes, FileOrigin::Database, &scratch, &mut |_| {
+            let checked = check(&bytes, DatabaseFileKind::Database, &scratch, &mut |_| {
                 ControlFlow::Continue(())
             });
             assert!(checked.is_ok());

@@ -7,9 +7,9 @@
     clippy::ptr_arg
 )]
 
-use etcd_file::Scratch;
+use etcd_file::ScratchStorage;
 use etcd_file::bolt::BoltFile;
-use etcd_file::check::{CheckReport, FileOrigin, check};
+use etcd_file::check::{CheckReport, DatabaseFileKind, check};
 use etcd_file::finding::Severity;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -19,13 +19,13 @@ use test_support::bolt_file::{
 };
 use test_support::etcd_content::{MvccModel, set};
 
-fn scratch() -> std::io::Result<Box<dyn Scratch>> {
+fn scratch() -> std::io::Result<Box<dyn ScratchStorage>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
 fn check_bytes(file: &Vec<u8>) -> CheckReport {
     let mut done = 0;
-    let checked = check(file, FileOrigin::Database, &scratch, &mut |bytes| {
+    let checked = check(file, DatabaseFileKind::Database, &scratch, &mut |bytes| {
         done += bytes;
         ControlFlow::Continue(())
     })
@@ -142,7 +142,7 @@ fn one_corrupt_meta_is_an_error_only_in_a_snapshot() {
         assert!(told.starts_with(&format!("page {page}, ")), "{told}");
         assert!(told.contains("checksum"), "{told}");
         assert!(checked.summary.is_some());
-        let strict = check(&file, FileOrigin::Snapshot, &scratch, &mut |_| {
+        let strict = check(&file, DatabaseFileKind::Snapshot, &scratch, &mut |_| {
             ControlFlow::Continue(())
         });
         assert_eq!(strict.unwrap().structure.errors(), 1);
@@ -400,7 +400,7 @@ fn excessive_page_count_is_rejected() {
     }
     let options = BoltFileOptions::default();
     let file = Sparse(meta(&options, 0, 10, 3, u64::MAX, 1 << 40));
-    let checked = check(&file, FileOrigin::Database, &scratch, &mut |_| {
+    let checked = check(&file, DatabaseFileKind::Database, &scratch, &mut |_| {
         ControlFlow::Continue(())
     });
     let told = checked

@@ -1,19 +1,19 @@
 //! Tests that the check detects missing records, as in a database file that was copied from a
 //! running member.
 
-use etcd_file::check::{CheckReport, FileOrigin, check};
+use etcd_file::check::{CheckReport, DatabaseFileKind, check};
 use etcd_file::finding::{Findings, Severity};
-use etcd_file::{ReadAt, Scratch};
+use etcd_file::{ReadAt, ScratchStorage};
 use std::ops::ControlFlow;
 use test_support::bolt_file::{BoltFileOptions, BoltTree, write};
 use test_support::etcd_content::{MvccModel, key_value, revision, set, tombstone};
 
-fn scratch() -> std::io::Result<Box<dyn Scratch>> {
+fn scratch() -> std::io::Result<Box<dyn ScratchStorage>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
 fn checked(file: &dyn ReadAt) -> CheckReport {
-    check(file, FileOrigin::Database, &scratch, &mut |_| {
+    check(file, DatabaseFileKind::Database, &scratch, &mut |_| {
         ControlFlow::Continue(())
     })
     .unwrap()

@@ -2,20 +2,20 @@
 //! inconsistent content is reported.
 
 use etcd_file::bolt::BoltFile;
-use etcd_file::check::{CheckReport, FileOrigin, check};
+use etcd_file::check::{CheckReport, DatabaseFileKind, check};
 use etcd_file::finding::Severity;
 use etcd_file::mvcc::hash_kv;
-use etcd_file::{ReadAt, Scratch};
+use etcd_file::{ReadAt, ScratchStorage};
 use std::ops::ControlFlow;
 use test_support::bolt_file::{BoltFileOptions, BoltNode, BoltTree, values, write};
 use test_support::etcd_content::{MvccModel, key_value, main_revision, revision, set, tombstone};
 
-fn scratch() -> std::io::Result<Box<dyn Scratch>> {
+fn scratch() -> std::io::Result<Box<dyn ScratchStorage>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
 fn checked(file: &dyn ReadAt) -> CheckReport {
-    check(file, FileOrigin::Database, &scratch, &mut |_| {
+    check(file, DatabaseFileKind::Database, &scratch, &mut |_| {
         ControlFlow::Continue(())
     })
     .unwrap()

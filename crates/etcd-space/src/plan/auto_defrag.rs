@@ -4,9 +4,9 @@
 //! starts only if no other member is being defragmented. An overlap would therefore require both
 //! clock skew and simultaneous starts.
 
-use super::facts::{ClusterSpace, MemberSpaceStatus, has_reclaimable_space};
-use super::refusal::{ReclaimRefusal, cluster_refusals, predates_patches};
-use super::steps::{PauseEstimate, ReclaimProgress, next_leader};
+use super::preconditions::{ReclaimRefusal, cluster_refusals, predates_patches};
+use super::space_usage::{ClusterSpaceUsage, MemberDbStatus, has_reclaimable_space};
+use super::steps::{DefragPauseEstimate, ReclaimProgress, next_leader};
 use jiff::Timestamp;
 use policy::quota::usage::is_nearly_full;
 use text::escape::size;
@@ -57,7 +57,7 @@ pub enum AutoDefragBlocker {
          too full, or its free space could not be determined. Check the disk and free up space \
          if needed", size(*.needed_bytes)
     )]
-    LittleRoom { needed_bytes: u64 },
+    LowDiskSpace { needed_bytes: u64 },
     #[error(
         "etcd {version} can corrupt its data if a member receives a snapshot from the leader \
          during defragmentation. Upgrade etcd to the latest patch release"
@@ -73,57 +73,57 @@ impl AutoDefragBlocker {
     }
 }
 
-fn needs_defrag(serving: &MemberSpaceStatus) -> bool {
-    let quota = serving.quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES);
-    is_nearly_full(serving.size_bytes, quota)
-        && has_reclaimable_space(serving.size_bytes, serving.in_use_bytes)
+fn needs_defrag(status: &MemberDbStatus) -> bool {
+    let quota = status.quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES);
+    is_nearly_full(status.size_bytes, quota)
+        && has_reclaimable_space(status.size_bytes, status.in_use_bytes)
 }
 
 /// Returns the next action for the local member, or everything that blocks a needed
 /// defragmentation. `reserve_bytes` must remain free on its disk.
 pub fn plan_auto_defrag(
-    facts: &ClusterSpace,
+    cluster: &ClusterSpaceUsage,
     reserve_bytes: u64,
 ) -> Result<AutoDefragAction, Vec<AutoDefragBlocker>> {
-    let own = facts
+    let local = cluster
         .responding_members()
         .find(|(member, _)| member.is_here);
     // A full etcd needs compaction, which is an administrator's decision.
-    let own = own.filter(|(_, serving)| !facts.is_out_of_space() && needs_defrag(serving));
-    let Some((member, serving)) = own else {
+    let local = local.filter(|(_, status)| !cluster.is_out_of_space() && needs_defrag(status));
+    let Some((member, status)) = local else {
         return Ok(AutoDefragAction::None);
     };
-    let refusals = cluster_refusals(facts, &ReclaimProgress::default()).into_iter();
+    let refusals = cluster_refusals(cluster, &ReclaimProgress::default()).into_iter();
     let unknown = |refusal: &ReclaimRefusal| matches!(refusal, ReclaimRefusal::UnknownQuota { .. });
-    let mut obstacles: Vec<_> = refusals
+    let mut blockers: Vec<_> = refusals
         .filter(|refusal| !unknown(refusal))
         .map(AutoDefragBlocker::Refused)
         .collect();
-    if serving.is_unmonitored {
-        obstacles.push(AutoDefragBlocker::Unmonitored);
+    if status.is_unmonitored {
+        blockers.push(AutoDefragBlocker::Unmonitored);
     }
-    if facts.loopback_only().next().is_some() {
-        obstacles.push(AutoDefragBlocker::LoopbackOnly);
+    if cluster.loopback_only().next().is_some() {
+        blockers.push(AutoDefragBlocker::LoopbackOnly);
     }
-    let needed_bytes = facts.size_after_defrag(serving);
-    let free_bytes = serving.free_disk_bytes.unwrap_or_default();
+    let needed_bytes = cluster.size_after_defrag(status);
+    let free_bytes = status.free_disk_bytes.unwrap_or_default();
     if free_bytes < needed_bytes.saturating_add(reserve_bytes) {
-        obstacles.push(AutoDefragBlocker::LittleRoom { needed_bytes });
+        blockers.push(AutoDefragBlocker::LowDiskSpace { needed_bytes });
     }
-    let longest_s = PauseEstimate::for_size(needed_bytes).longest_s;
+    let longest_s = DefragPauseEstimate::for_size(needed_bytes).longest_s;
     if longest_s > MAX_PAUSE_S {
-        obstacles.push(AutoDefragBlocker::TooLong { longest_s });
+        blockers.push(AutoDefragBlocker::TooLong { longest_s });
     }
     // The first fixed releases (etcd-io/etcd: `CHANGELOG`).
-    if predates_patches(&serving.version, [38, 23, 5]) {
-        let version = serving.version.clone();
-        obstacles.push(AutoDefragBlocker::OldVersion { version });
+    if predates_patches(&status.version, [38, 23, 5]) {
+        let version = status.version.clone();
+        blockers.push(AutoDefragBlocker::OldVersion { version });
     }
-    if !obstacles.is_empty() {
-        return Err(obstacles);
+    if !blockers.is_empty() {
+        return Err(blockers);
     }
-    Ok(match next_leader(facts, member.id) {
-        Some(next) if serving.is_leader => AutoDefragAction::MoveLeader {
+    Ok(match next_leader(cluster, member.id) {
+        Some(next) if status.is_leader => AutoDefragAction::MoveLeader {
             from: member.id,
             to: next.id,
         },
@@ -131,20 +131,20 @@ pub fn plan_auto_defrag(
     })
 }
 
-/// Returns whether member `own` may start now. Members take turns in slots of `part_s` seconds, and
+/// Returns whether `member_id` may start now. Members take turns in slots of `slot_s` seconds, and
 /// may start only in the first half of their slot.
 #[must_use]
-pub fn is_in_defrag_slot(members: &[u64], own: u64, part_s: u32, now: Timestamp) -> bool {
+pub fn is_in_defrag_slot(members: &[u64], member_id: u64, slot_s: u32, now: Timestamp) -> bool {
     let mut order = members.to_vec();
     order.sort_unstable();
     order.dedup();
-    let Some(rank) = order.iter().position(|id| *id == own) else {
+    let Some(rank) = order.iter().position(|id| *id == member_id) else {
         return false;
     };
-    let part_ms = i64::from(part_s.max(1)) * 1000;
+    let slot_ms = i64::from(slot_s.max(1)) * 1000;
     let now = now.as_millisecond();
-    let parts = now.div_euclid(part_ms);
+    let slot = now.div_euclid(slot_ms);
     let count = i64::try_from(order.len()).unwrap_or(i64::MAX);
-    i64::try_from(rank).is_ok_and(|rank| parts.rem_euclid(count) == rank)
-        && now.rem_euclid(part_ms) * 2 < part_ms
+    i64::try_from(rank).is_ok_and(|rank| slot.rem_euclid(count) == rank)
+        && now.rem_euclid(slot_ms) * 2 < slot_ms
 }

@@ -1,18 +1,18 @@
 //! Derives the steps that make etcd writable again from the cluster's current state.
 
-use super::facts::{ClusterSpace, MemberSpace, MemberSpaceStatus};
+use super::space_usage::{ClusterSpaceUsage, InspectedMember, MemberDbStatus};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The estimated time for which a member is unresponsive during defragmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct PauseEstimate {
+pub struct DefragPauseEstimate {
     pub usual_s: u64,
     /// The estimate for a busy machine.
     pub longest_s: u64,
 }
 
-impl PauseEstimate {
+impl DefragPauseEstimate {
     /// Estimates the pause from the size after defragmentation. The rates were measured with 1 GB
     /// on an idle and on a busy machine.
     #[must_use]
@@ -23,7 +23,7 @@ impl PauseEstimate {
                 .div_ceil(1_000_000_000)
                 .max(1)
         };
-        PauseEstimate {
+        DefragPauseEstimate {
             usual_s: seconds(6),
             longest_s: seconds(21),
         }
@@ -51,7 +51,7 @@ pub enum ReclaimStep {
         id: u64,
         member: String,
         #[serde(flatten)]
-        pause: PauseEstimate,
+        pause: DefragPauseEstimate,
         /// Whether this is the only member, so that the whole cluster pauses.
         stops_all: bool,
     },
@@ -72,18 +72,18 @@ pub struct ReclaimProgress {
 }
 
 #[must_use]
-pub fn remaining_steps(facts: &ClusterSpace, done: &ReclaimProgress) -> Vec<ReclaimStep> {
+pub fn remaining_steps(cluster: &ClusterSpaceUsage, done: &ReclaimProgress) -> Vec<ReclaimStep> {
     let mut steps = Vec::new();
     // Under the alarm, only what is needed to clear it is done, so that writes resume sooner.
-    let is_preventive = !facts.is_out_of_space() && !done.is_alarm_cleared;
-    let is_to_do = |(member, serving): &(&MemberSpace, &MemberSpaceStatus)| {
-        (facts.must_defragment(serving) || is_preventive && facts.is_worth_defragmenting(serving))
+    let is_preventive = !cluster.is_out_of_space() && !done.is_alarm_cleared;
+    let is_pending = |(member, status): &(&InspectedMember, &MemberDbStatus)| {
+        (cluster.must_defragment(status) || is_preventive && cluster.is_worth_defragmenting(status))
             && !done.defragmented.contains(&member.id)
     };
-    let (leaders, followers): (Vec<_>, Vec<_>) = facts
+    let (leaders, followers): (Vec<_>, Vec<_>) = cluster
         .responding_members()
-        .filter(is_to_do)
-        .partition(|(_, serving)| serving.is_leader);
+        .filter(is_pending)
+        .partition(|(_, status)| status.is_leader);
     if !(leaders.is_empty() && followers.is_empty()) {
         if !done.is_backed_up {
             steps.push(ReclaimStep::BackUp);
@@ -93,26 +93,26 @@ pub fn remaining_steps(facts: &ClusterSpace, done: &ReclaimProgress) -> Vec<Recl
         }
     }
     let defragment =
-        |(member, serving): (&MemberSpace, &MemberSpaceStatus)| ReclaimStep::Defragment {
+        |(member, status): (&InspectedMember, &MemberDbStatus)| ReclaimStep::Defragment {
             id: member.id,
-            member: facts.member_name(member.id),
-            pause: PauseEstimate::for_size(facts.size_after_defrag(serving)),
-            stops_all: facts.members.len() == 1,
+            member: cluster.member_name(member.id),
+            pause: DefragPauseEstimate::for_size(cluster.size_after_defrag(status)),
+            stops_all: cluster.members.len() == 1,
         };
     steps.extend(followers.into_iter().map(defragment));
     for leader in leaders {
         // While the leader is being defragmented, leases expire even if clients renew them through
         // other members.
-        if let Some(next) = next_leader(facts, leader.0.id) {
+        if let Some(next) = next_leader(cluster, leader.0.id) {
             steps.push(ReclaimStep::MoveLeader {
                 from: leader.0.id,
                 to: next.id,
-                member: facts.member_name(next.id),
+                member: cluster.member_name(next.id),
             });
         }
         steps.push(defragment(leader));
     }
-    if facts.clearable_alarms().next().is_some() {
+    if cluster.clearable_alarms().next().is_some() {
         steps.push(ReclaimStep::ClearAlarm);
     }
     if !steps.is_empty() {
@@ -122,13 +122,13 @@ pub fn remaining_steps(facts: &ClusterSpace, done: &ReclaimProgress) -> Vec<Recl
 }
 
 /// Returns a voting member that can take over from `leader`.
-pub(super) fn next_leader(facts: &ClusterSpace, leader: u64) -> Option<&MemberSpace> {
-    let voters = facts
+pub(super) fn next_leader(cluster: &ClusterSpaceUsage, leader: u64) -> Option<&InspectedMember> {
+    let voters = cluster
         .responding_members()
-        .filter(|(_, serving)| !serving.is_learner);
+        .filter(|(_, status)| !status.is_learner);
     let mut voters = voters
         .map(|(member, _)| member)
-        .chain(facts.loopback_only());
+        .chain(cluster.loopback_only());
     voters.find(|member| member.id != leader)
 }
 
@@ -150,11 +150,11 @@ impl ReclaimStep {
             }
             Self::Defragment {
                 member,
-                pause: PauseEstimate { usual_s, longest_s },
+                pause: DefragPauseEstimate { usual_s, longest_s },
                 stops_all,
                 ..
             } => {
-                let who = if *stops_all {
+                let affected = if *stops_all {
                     "the whole cluster"
                 } else {
                     "this member"
@@ -164,7 +164,7 @@ impl ReclaimStep {
                 } else {
                     format!("about {usual_s}s (up to {longest_s}s on a busy machine)")
                 };
-                format!("defragment {member}: {who} will be unresponsive for {time}")
+                format!("defragment {member}: {affected} will be unresponsive for {time}")
             }
             Self::ClearAlarm => {
                 "clear the NOSPACE alarm if every member's database is below 90% of its quota"

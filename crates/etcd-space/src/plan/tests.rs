@@ -5,17 +5,17 @@ use platform::Platform;
 use policy::quota::usage::quota_warning;
 
 const MB: u64 = 1_000_000;
-const LIMITS: ReclaimLimits = ReclaimLimits {
+const LIMITS: DefragSafetyLimits = DefragSafetyLimits {
     max_pause_s: 10,
     disks_have_room: false,
 };
 
-fn member(id: u64, size_mb: u64, is_leader: bool) -> MemberSpace {
-    MemberSpace {
+fn member(id: u64, size_mb: u64, is_leader: bool) -> InspectedMember {
+    InspectedMember {
         id,
         name: format!("m{id}"),
         is_here: id == 1,
-        state: MemberAvailability::Serves(MemberSpaceStatus {
+        state: MemberAvailability::Serves(MemberDbStatus {
             endpoint: format!("http://m{id}:2379"),
             version: "3.5.17".into(),
             size_bytes: size_mb * MB,
@@ -33,8 +33,8 @@ fn member(id: u64, size_mb: u64, is_leader: bool) -> MemberSpace {
 }
 
 /// Returns a cluster that is full of old revisions, with 100 MB of live data.
-fn full() -> ClusterSpace {
-    ClusterSpace {
+fn full() -> ClusterSpaceUsage {
+    ClusterSpaceUsage {
         cluster_id: 0xc,
         platform: Platform::Kubeadm,
         defragments_itself: false,
@@ -57,19 +57,19 @@ fn full() -> ClusterSpace {
     }
 }
 
-fn serving(facts: &mut ClusterSpace, index: usize) -> &mut MemberSpaceStatus {
-    match &mut facts.members[index].state {
-        MemberAvailability::Serves(serving) => serving,
+fn serving(cluster: &mut ClusterSpaceUsage, index: usize) -> &mut MemberDbStatus {
+    match &mut cluster.members[index].state {
+        MemberAvailability::Serves(status) => status,
         MemberAvailability::Away { .. } => unreachable!(),
     }
 }
 
-fn away(facts: &mut ClusterSpace, index: usize, absence: AbsenceReason) {
+fn away(cluster: &mut ClusterSpaceUsage, index: usize, absence: MemberUnavailableReason) {
     let problem = "refused".into();
-    facts.members[index].state = MemberAvailability::Away { problem, absence };
+    cluster.members[index].state = MemberAvailability::Away { problem, absence };
 }
 
-fn step_names(facts: &ClusterSpace, done: &ReclaimProgress) -> Vec<String> {
+fn step_names(cluster: &ClusterSpaceUsage, done: &ReclaimProgress) -> Vec<String> {
     let word = |step: ReclaimStep| match step {
         ReclaimStep::BackUp => "back up".into(),
         ReclaimStep::Compact => "compact".into(),
@@ -78,12 +78,15 @@ fn step_names(facts: &ClusterSpace, done: &ReclaimProgress) -> Vec<String> {
         ReclaimStep::ClearAlarm => "clear".into(),
         ReclaimStep::TryWrite => "write".into(),
     };
-    remaining_steps(facts, done).into_iter().map(word).collect()
+    remaining_steps(cluster, done)
+        .into_iter()
+        .map(word)
+        .collect()
 }
 
 #[test]
 fn leader_steps_down_and_is_defragmented_last() {
-    let facts = full();
+    let cluster = full();
     let expected = [
         "back up",
         "compact",
@@ -94,90 +97,90 @@ fn leader_steps_down_and_is_defragmented_last() {
         "clear",
         "write",
     ];
-    assert_eq!(step_names(&facts, &ReclaimProgress::default()), expected);
-    assert_eq!(refusals(&facts, &ReclaimProgress::default(), LIMITS), []);
+    assert_eq!(step_names(&cluster, &ReclaimProgress::default()), expected);
+    assert_eq!(refusals(&cluster, &ReclaimProgress::default(), LIMITS), []);
 }
 
 #[test]
 fn interrupted_run_resumes_from_cluster_state() {
-    let mut facts = full();
+    let mut cluster = full();
     let done = ReclaimProgress {
         is_backed_up: true,
         is_compacted: true,
         ..ReclaimProgress::default()
     };
-    serving(&mut facts, 1).size_bytes = 120 * MB;
+    serving(&mut cluster, 1).size_bytes = 120 * MB;
     assert_eq!(
-        step_names(&facts, &done),
+        step_names(&cluster, &done),
         ["defragment 3", "lead 1>2", "defragment 1", "clear", "write"]
     );
     // The leadership has moved.
-    serving(&mut facts, 2).size_bytes = 120 * MB;
-    serving(&mut facts, 0).is_leader = false;
-    serving(&mut facts, 1).is_leader = true;
+    serving(&mut cluster, 2).size_bytes = 120 * MB;
+    serving(&mut cluster, 0).is_leader = false;
+    serving(&mut cluster, 1).is_leader = true;
     assert_eq!(
-        step_names(&facts, &done),
+        step_names(&cluster, &done),
         ["defragment 1", "clear", "write"]
     );
-    serving(&mut facts, 0).size_bytes = 120 * MB;
+    serving(&mut cluster, 0).size_bytes = 120 * MB;
     assert_eq!(
-        step_names(&facts, &ReclaimProgress::default()),
+        step_names(&cluster, &ReclaimProgress::default()),
         ["clear", "write"]
     );
-    facts.alarms.clear();
-    assert_eq!(step_names(&facts, &ReclaimProgress::default()), [""; 0]);
+    cluster.alarms.clear();
+    assert_eq!(step_names(&cluster, &ReclaimProgress::default()), [""; 0]);
 }
 
 #[test]
 fn only_the_member_with_the_small_quota_is_defragmented() {
-    let mut facts = full();
+    let mut cluster = full();
     for index in [0, 2] {
-        serving(&mut facts, index).quota_bytes = Some(8000 * MB);
+        serving(&mut cluster, index).quota_bytes = Some(8000 * MB);
     }
     assert_eq!(
-        step_names(&facts, &ReclaimProgress::default()),
+        step_names(&cluster, &ReclaimProgress::default()),
         ["back up", "compact", "defragment 2", "clear", "write"]
     );
 }
 
 #[test]
 fn half_full_member_is_defragmented_unless_compact() {
-    let mut facts = full();
-    serving(&mut facts, 1).size_bytes = 1100 * MB;
-    let all = step_names(&facts, &ReclaimProgress::default());
+    let mut cluster = full();
+    serving(&mut cluster, 1).size_bytes = 1100 * MB;
+    let all = step_names(&cluster, &ReclaimProgress::default());
     assert!(all.contains(&"defragment 2".into()), "{all:?}");
-    facts.live = Some(LiveDataSize {
+    cluster.live = Some(LiveDataSize {
         keys: 10,
         bytes: 1000 * MB,
         is_current: true,
         is_limit: true,
     });
-    let all = step_names(&facts, &ReclaimProgress::default());
+    let all = step_names(&cluster, &ReclaimProgress::default());
     assert!(!all.contains(&"defragment 2".into()), "{all:?}");
 }
 
 #[test]
 fn alarm_is_not_cleared_while_still_full() {
-    let mut facts = full();
+    let mut cluster = full();
     let done = ReclaimProgress {
         is_backed_up: true,
         is_compacted: true,
         defragmented: [2].into(),
         ..ReclaimProgress::default()
     };
-    serving(&mut facts, 1).size_bytes = 1800 * MB;
-    let found = refusals(&facts, &done, LIMITS);
+    serving(&mut cluster, 1).size_bytes = 1800 * MB;
+    let found = refusals(&cluster, &done, LIMITS);
     assert!(
         matches!(&*found, [ReclaimRefusal::StillFull { member, .. }] if member == "m2"),
         "{found:?}"
     );
-    serving(&mut facts, 1).size_bytes = 1799 * MB;
-    assert_eq!(refusals(&facts, &done, LIMITS), []);
+    serving(&mut cluster, 1).size_bytes = 1799 * MB;
+    assert_eq!(refusals(&cluster, &done, LIMITS), []);
 }
 
 #[test]
 fn excess_live_data_is_refused_up_front() {
-    let mut facts = full();
+    let mut cluster = full();
     let live = |mb: u64, is_current| {
         Some(LiveDataSize {
             keys: 10,
@@ -186,36 +189,36 @@ fn excess_live_data_is_refused_up_front() {
             is_limit: true,
         })
     };
-    facts.live = live(1900, true);
-    let found = refusals(&facts, &ReclaimProgress::default(), LIMITS);
+    cluster.live = live(1900, true);
+    let found = refusals(&cluster, &ReclaimProgress::default(), LIMITS);
     assert!(
         matches!(&*found, [ReclaimRefusal::LiveData { .. }]),
         "{found:?}"
     );
     // Something may have been deleted since the backup.
-    facts.live = live(1900, false);
-    assert_eq!(refusals(&facts, &ReclaimProgress::default(), LIMITS), []);
+    cluster.live = live(1900, false);
+    assert_eq!(refusals(&cluster, &ReclaimProgress::default(), LIMITS), []);
 }
 
 #[test]
 fn refuses_long_pause_and_full_disk() {
-    let mut facts = full();
-    facts.live = Some(LiveDataSize {
+    let mut cluster = full();
+    cluster.live = Some(LiveDataSize {
         keys: 10,
         bytes: 600 * MB,
         is_current: true,
         is_limit: true,
     });
-    let found = refusals(&facts, &ReclaimProgress::default(), LIMITS);
+    let found = refusals(&cluster, &ReclaimProgress::default(), LIMITS);
     assert!(
         found[0].to_string().ends_with("--max-pause 17"),
         "{found:?}"
     );
     assert_eq!(
         refusals(
-            &facts,
+            &cluster,
             &ReclaimProgress::default(),
-            ReclaimLimits {
+            DefragSafetyLimits {
                 max_pause_s: 17,
                 ..LIMITS
             }
@@ -223,92 +226,98 @@ fn refuses_long_pause_and_full_disk() {
         []
     );
     // Followers go first, but their free disk space is unknown, so remove them.
-    facts.members.truncate(1);
-    serving(&mut facts, 0).free_disk_bytes = Some(700 * MB);
-    let found = refusals(&facts, &ReclaimProgress::default(), LIMITS);
+    cluster.members.truncate(1);
+    serving(&mut cluster, 0).free_disk_bytes = Some(700 * MB);
+    let found = refusals(&cluster, &ReclaimProgress::default(), LIMITS);
     assert!(
         matches!(&*found, [ReclaimRefusal::DiskFull { .. }]),
         "{found:?}"
     );
 }
 
-type Change = fn(&mut ClusterSpace);
+type Change = fn(&mut ClusterSpaceUsage);
 
 #[test]
 fn refuses_unsafe_cluster_states() {
     let cases: [(Change, &str); 13] = [
-        (|facts| facts.revision = None, "no quorum"),
-        (|facts| facts.alarms[0].kind = "CORRUPT".into(), "CORRUPT"),
+        (|cluster| cluster.revision = None, "no quorum"),
         (
-            |facts| {
-                facts.members[2].state = MemberAvailability::Away {
+            |cluster| cluster.alarms[0].kind = "CORRUPT".into(),
+            "CORRUPT",
+        ),
+        (
+            |cluster| {
+                cluster.members[2].state = MemberAvailability::Away {
                     problem: "refused".into(),
-                    absence: AbsenceReason::Down,
+                    absence: MemberUnavailableReason::Down,
                 };
             },
             "m3 is not responding: refused. Start it or, if it is permanently lost, remove it",
         ),
         (
-            |facts| {
-                facts.members[2].state = MemberAvailability::Away {
+            |cluster| {
+                cluster.members[2].state = MemberAvailability::Away {
                     problem: "no answer".into(),
-                    absence: AbsenceReason::Silent,
+                    absence: MemberUnavailableReason::Unresponsive,
                 };
             },
             "do not remove it",
         ),
         (
-            |facts| {
-                facts.members[2].state = MemberAvailability::Away {
+            |cluster| {
+                cluster.members[2].state = MemberAvailability::Away {
                     problem: "no answer".into(),
-                    absence: AbsenceReason::Defragments,
+                    absence: MemberUnavailableReason::Defragmenting,
                 };
             },
             "m3 is being defragmented",
         ),
         (
-            |facts| serving(facts, 1).is_behind = true,
+            |cluster| serving(cluster, 1).is_behind = true,
             "m2 is lagging behind",
         ),
         (
-            |facts| serving(facts, 1).is_learner = true,
+            |cluster| serving(cluster, 1).is_learner = true,
             "m2 is still a learner",
         ),
         (
-            |facts| serving(facts, 1).is_defragmenting = true,
+            |cluster| serving(cluster, 1).is_defragmenting = true,
             "m2 is being",
         ),
-        (|facts| serving(facts, 1).quota_bytes = None, "--quota"),
-        (|facts| serving(facts, 0).version = "3.5.6".into(), "3.5.6"),
+        (|cluster| serving(cluster, 1).quota_bytes = None, "--quota"),
         (
-            |facts| serving(facts, 0).version = "3.4.19-k3s1".into(),
+            |cluster| serving(cluster, 0).version = "3.5.6".into(),
+            "3.5.6",
+        ),
+        (
+            |cluster| serving(cluster, 0).version = "3.4.19-k3s1".into(),
             "3.4.19",
         ),
         (
-            |facts| {
-                facts.platform = Platform::OpenShift;
-                facts.defragments_itself = true;
-                facts.alarms.clear();
+            |cluster| {
+                cluster.platform = Platform::OpenShift;
+                cluster.defragments_itself = true;
+                cluster.alarms.clear();
             },
             "DefragControllerDisabled",
         ),
         (
-            |facts| serving(facts, 2).version = "3.5.16".into(),
+            |cluster| serving(cluster, 2).version = "3.5.16".into(),
             "--disks-have-room",
         ),
     ];
     for (change, told) in cases {
-        let mut facts = full();
-        change(&mut facts);
-        let found = refusals(&facts, &ReclaimProgress::default(), LIMITS);
+        let mut cluster = full();
+        change(&mut cluster);
+        let found = refusals(&cluster, &ReclaimProgress::default(), LIMITS);
         assert_eq!(found.len(), 1, "{told}: {found:?}");
         assert!(found[0].to_string().contains(told), "{found:?}");
     }
     for version in ["3.4.20", "3.5.7", "3.6.0", "3.8.0-alpha.0", "unknown"] {
-        let mut facts = full();
-        serving(&mut facts, 0).version = version.into();
+        let mut cluster = full();
+        serving(&mut cluster, 0).version = version.into();
         assert_eq!(
-            refusals(&facts, &ReclaimProgress::default(), LIMITS),
+            refusals(&cluster, &ReclaimProgress::default(), LIMITS),
             [],
             "{version}"
         );
@@ -316,18 +325,18 @@ fn refuses_unsafe_cluster_states() {
 }
 
 /// Returns a cluster at 1700 MB of a 2000 MB quota, with 300 MB in use. Member 1 is local.
-fn fragmented_cluster(leader: u64) -> ClusterSpace {
-    let mut facts = full();
-    facts.alarms.clear();
-    facts.live = None;
+fn fragmented_cluster(leader: u64) -> ClusterSpaceUsage {
+    let mut cluster = full();
+    cluster.alarms.clear();
+    cluster.live = None;
     for index in 0..3 {
-        let serving = serving(&mut facts, index);
-        serving.size_bytes = 1700 * MB;
-        serving.in_use_bytes = 300 * MB;
-        serving.version = "3.5.23".into();
-        serving.is_leader = leader == index as u64 + 1;
+        let status = serving(&mut cluster, index);
+        status.size_bytes = 1700 * MB;
+        status.in_use_bytes = 300 * MB;
+        status.version = "3.5.23".into();
+        status.is_leader = leader == index as u64 + 1;
     }
-    facts
+    cluster
 }
 
 #[test]
@@ -345,61 +354,64 @@ fn auto_defrag_transfers_leadership_first() {
 
 #[test]
 fn auto_defrag_skips_small_gains_and_unsafe_states() {
-    let quiet: [fn(&mut ClusterSpace); 3] = [
-        |facts| serving(facts, 0).size_bytes = 1599 * MB,
-        |facts| serving(facts, 0).in_use_bytes = 1531 * MB,
-        |facts| facts.alarms = full().alarms,
+    let quiet: [fn(&mut ClusterSpaceUsage); 3] = [
+        |cluster| serving(cluster, 0).size_bytes = 1599 * MB,
+        |cluster| serving(cluster, 0).in_use_bytes = 1531 * MB,
+        |cluster| cluster.alarms = full().alarms,
     ];
     for (case, change) in quiet.into_iter().enumerate() {
-        let mut facts = fragmented_cluster(2);
-        change(&mut facts);
+        let mut cluster = fragmented_cluster(2);
+        change(&mut cluster);
         assert_eq!(
-            plan_auto_defrag(&facts, 0),
+            plan_auto_defrag(&cluster, 0),
             Ok(AutoDefragAction::None),
             "{case}"
         );
     }
-    type Case = (fn(&mut ClusterSpace), &'static str);
+    type Case = (fn(&mut ClusterSpaceUsage), &'static str);
     let refused: [Case; 10] = [
-        (|facts| facts.defragments_itself = true, "OpenShift"),
-        (|facts| facts.revision = None, "quorum"),
-        (|facts| serving(facts, 2).is_behind = true, "lagging behind"),
+        (|cluster| cluster.defragments_itself = true, "OpenShift"),
+        (|cluster| cluster.revision = None, "quorum"),
         (
-            |facts| serving(facts, 2).is_defragmenting = true,
+            |cluster| serving(cluster, 2).is_behind = true,
+            "lagging behind",
+        ),
+        (
+            |cluster| serving(cluster, 2).is_defragmenting = true,
             "wait for that to finish",
         ),
         (
-            |facts| serving(facts, 0).free_disk_bytes = Some(399 * MB),
+            |cluster| serving(cluster, 0).free_disk_bytes = Some(399 * MB),
             "free up space",
         ),
         (
-            |facts| serving(facts, 0).in_use_bytes = 500 * MB,
+            |cluster| serving(cluster, 0).in_use_bytes = 500 * MB,
             "etcdctl defrag",
         ),
         (
-            |facts| serving(facts, 0).version = "3.6.4".into(),
+            |cluster| serving(cluster, 0).version = "3.6.4".into(),
             "Upgrade etcd",
         ),
-        (|facts| serving(facts, 0).is_unmonitored = true, "3.6.5"),
+        (|cluster| serving(cluster, 0).is_unmonitored = true, "3.6.5"),
         (
-            |facts| away(facts, 2, AbsenceReason::LoopbackOnly),
+            |cluster| away(cluster, 2, MemberUnavailableReason::LoopbackOnly),
             "on each node, one at a time",
         ),
         (
-            |facts| {
-                facts.members[2].state = MemberAvailability::Away {
+            |cluster| {
+                cluster.members[2].state = MemberAvailability::Away {
                     problem: "it is off".into(),
-                    absence: AbsenceReason::Down,
+                    absence: MemberUnavailableReason::Down,
                 }
             },
             "Start it",
         ),
     ];
     for (change, says) in refused {
-        let mut facts = fragmented_cluster(2);
-        facts.platform = Platform::OpenShift;
-        change(&mut facts);
-        let obstacles = plan_auto_defrag(&facts, 100 * MB).unwrap_err();
+        let mut cluster = fragmented_cluster(2);
+        cluster.platform = Platform::OpenShift;
+        change(&mut cluster);
+        let obstacles = plan_auto_defrag(&cluster, 100 * MB).unwrap_err();
         assert_eq!(obstacles.len(), 1, "{obstacles:?}");
         assert!(obstacles[0].to_string().contains(says), "{obstacles:?}");
     }
@@ -433,19 +445,19 @@ fn plan_and_warning_share_nearly_full_threshold() {
         forecast: None,
     };
     for (size_mb, expected) in [(1599, false), (1600, true), (1720, true)] {
-        let mut facts = fragmented_cluster(2);
+        let mut cluster = fragmented_cluster(2);
         for index in 0..3 {
-            serving(&mut facts, index).size_bytes = size_mb * MB;
+            serving(&mut cluster, index).size_bytes = size_mb * MB;
         }
         let warning = quota_warning(size_mb * MB, Some(&space), jiff::Timestamp::UNIX_EPOCH);
         assert_eq!(warning.is_some(), expected);
-        assert_eq!(facts.is_nearly_full(), expected);
+        assert_eq!(cluster.is_nearly_full(), expected);
         assert_eq!(
-            !remaining_steps(&facts, &ReclaimProgress::default()).is_empty(),
+            !remaining_steps(&cluster, &ReclaimProgress::default()).is_empty(),
             expected
         );
         assert_eq!(
-            plan_auto_defrag(&facts, 0) != Ok(AutoDefragAction::None),
+            plan_auto_defrag(&cluster, 0) != Ok(AutoDefragAction::None),
             expected
         );
     }
@@ -453,12 +465,12 @@ fn plan_and_warning_share_nearly_full_threshold() {
 
 #[test]
 fn rke2_waits_for_down_members_without_quorum() {
-    let mut facts = full();
-    facts.platform = Platform::Rke2;
-    (facts.revision, facts.alarms) = (None, Vec::new());
-    away(&mut facts, 1, AbsenceReason::Down);
-    away(&mut facts, 2, AbsenceReason::Down);
-    let found = refusals(&facts, &ReclaimProgress::default(), LIMITS);
+    let mut cluster = full();
+    cluster.platform = Platform::Rke2;
+    (cluster.revision, cluster.alarms) = (None, Vec::new());
+    away(&mut cluster, 1, MemberUnavailableReason::Down);
+    away(&mut cluster, 2, MemberUnavailableReason::Down);
+    let found = refusals(&cluster, &ReclaimProgress::default(), LIMITS);
     assert_eq!(found.len(), 2, "{found:?}");
     for refusal in found {
         assert!(refusal.is_transient() && refusal.to_string().contains("do not remove it"));
@@ -467,55 +479,55 @@ fn rke2_waits_for_down_members_without_quorum() {
 
 #[test]
 fn loopback_only_member_keeps_its_alarm() {
-    let mut facts = full();
-    away(&mut facts, 1, AbsenceReason::LoopbackOnly);
-    away(&mut facts, 2, AbsenceReason::LoopbackOnly);
+    let mut cluster = full();
+    away(&mut cluster, 1, MemberUnavailableReason::LoopbackOnly);
+    away(&mut cluster, 2, MemberUnavailableReason::LoopbackOnly);
     assert_eq!(
-        step_names(&facts, &ReclaimProgress::default()),
+        step_names(&cluster, &ReclaimProgress::default()),
         ["back up", "compact", "lead 1>2", "defragment 1", "write"]
     );
-    assert_eq!(refusals(&facts, &ReclaimProgress::default(), LIMITS), []);
-    serving(&mut facts, 0).size_bytes = 120 * MB;
+    assert_eq!(refusals(&cluster, &ReclaimProgress::default(), LIMITS), []);
+    serving(&mut cluster, 0).size_bytes = 120 * MB;
     let elsewhere = ReclaimRefusal::AlarmElsewhere {
         member: "m2".into(),
     };
     assert_eq!(
-        refusals(&facts, &ReclaimProgress::default(), LIMITS),
+        refusals(&cluster, &ReclaimProgress::default(), LIMITS),
         [elsewhere]
     );
-    facts.alarms[0].member_id = 1;
+    cluster.alarms[0].member_id = 1;
     assert_eq!(
-        step_names(&facts, &ReclaimProgress::default()),
+        step_names(&cluster, &ReclaimProgress::default()),
         ["clear", "write"]
     );
 }
 
 #[test]
 fn assumed_quota_forces_defrag_during_alarm() {
-    let mut facts = full();
-    serving(&mut facts, 1).size_bytes = 500 * MB;
-    assert!(!step_names(&facts, &ReclaimProgress::default()).contains(&"defragment 2".into()));
-    serving(&mut facts, 1).is_quota_assumed = true;
-    assert!(step_names(&facts, &ReclaimProgress::default()).contains(&"defragment 2".into()));
+    let mut cluster = full();
+    serving(&mut cluster, 1).size_bytes = 500 * MB;
+    assert!(!step_names(&cluster, &ReclaimProgress::default()).contains(&"defragment 2".into()));
+    serving(&mut cluster, 1).is_quota_assumed = true;
+    assert!(step_names(&cluster, &ReclaimProgress::default()).contains(&"defragment 2".into()));
 }
 
 #[test]
 fn skips_defrag_when_full_of_live_data() {
-    let mut facts = fragmented_cluster(2);
-    facts.live = full().live.map(|live| LiveDataSize {
+    let mut cluster = fragmented_cluster(2);
+    cluster.live = full().live.map(|live| LiveDataSize {
         bytes: 1600 * MB,
         ..live
     });
-    assert!(facts.is_nearly_full() && facts.is_nearly_full_of_objects());
-    assert_eq!(remaining_steps(&facts, &ReclaimProgress::default()), []);
+    assert!(cluster.is_nearly_full() && cluster.is_nearly_full_of_objects());
+    assert_eq!(remaining_steps(&cluster, &ReclaimProgress::default()), []);
 }
 
 #[test]
 fn rke2_down_member_without_alarm_is_stopped() {
-    let mut facts = fragmented_cluster(2);
-    facts.platform = Platform::Rke2;
-    away(&mut facts, 2, AbsenceReason::Down);
-    let found = refusals(&facts, &ReclaimProgress::default(), LIMITS);
+    let mut cluster = fragmented_cluster(2);
+    cluster.platform = Platform::Rke2;
+    away(&mut cluster, 2, MemberUnavailableReason::Down);
+    let found = refusals(&cluster, &ReclaimProgress::default(), LIMITS);
     assert!(
         matches!(&*found, [ReclaimRefusal::Stopped { .. }]),
         "{found:?}"

@@ -2,7 +2,7 @@
 //! `pkg/api/resource`, `pkg/util/intstr`, `pkg/runtime`).
 
 use super::error::ObjectDecodeError;
-use etcd_file::wire::{WireValue, first_field, next_field};
+use etcd_file::protobuf_wire::{WireValue, first_field, next_field};
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub(super) fn decode_special(
         "Json" => match first_field(message, 1) {
             None | Some([]) => Ok(Value::Null),
             Some(raw) => serde_json::from_slice(raw).map_err(|error| {
-                ObjectDecodeError::Damaged(format!("invalid embedded JSON: {error}"))
+                ObjectDecodeError::Corrupt(format!("invalid embedded JSON: {error}"))
             }),
         },
         _ => return None,
@@ -37,15 +37,15 @@ fn text(message: &[u8], field: u64) -> String {
     String::from_utf8_lossy(first_field(message, field).unwrap_or_default()).into_owned()
 }
 
-fn number(mut message: &[u8], wanted: u64) -> i64 {
-    let mut found = 0;
+fn number(mut message: &[u8], target: u64) -> i64 {
+    let mut value = 0;
     while let Ok((field, content, rest)) = next_field(message) {
-        if let (true, WireValue::Number(number)) = (field == wanted, content) {
-            found = number.cast_signed();
+        if let (true, WireValue::Number(number)) = (field == target, content) {
+            value = number.cast_signed();
         }
         message = rest;
     }
-    found
+    value
 }
 
 /// Formats a message of seconds and nanoseconds. An unset time has neither field.
@@ -57,7 +57,7 @@ fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, ObjectDec
     let nanoseconds = i32::try_from(nanoseconds - nanoseconds % precision).unwrap_or_default();
     let time = Timestamp::new(seconds, nanoseconds);
     let time = time.map_err(|_| {
-        ObjectDecodeError::Damaged(format!("Unix timestamp {seconds} is out of range"))
+        ObjectDecodeError::Corrupt(format!("Unix timestamp {seconds} is out of range"))
     })?;
     Ok(time.strftime(format).to_string().into())
 }
@@ -65,21 +65,21 @@ fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, ObjectDec
 /// Formats a duration as Go does: `1h0m0s`, `1.5s`, `20ms`.
 fn duration(nanoseconds: i64) -> String {
     let sign = if nanoseconds < 0 { "-" } else { "" };
-    let all = nanoseconds.unsigned_abs();
+    let total = nanoseconds.unsigned_abs();
     let decimal = |amount: u64, unit: u64, name: &str| {
         let width = unit.ilog10() as usize;
         let text = format!("{}.{:0width$}", amount / unit, amount % unit);
         let text = text.trim_end_matches('0').trim_end_matches('.');
         format!("{text}{name}")
     };
-    let text = match all {
+    let text = match total {
         0 => "0s".into(),
-        1..1000 => format!("{all}ns"),
-        1000..1_000_000 => decimal(all, 1000, "µs"),
-        1_000_000..1_000_000_000 => decimal(all, 1_000_000, "ms"),
+        1..1000 => format!("{total}ns"),
+        1000..1_000_000 => decimal(total, 1000, "µs"),
+        1_000_000..1_000_000_000 => decimal(total, 1_000_000, "ms"),
         _ => {
-            let minutes = all / 60_000_000_000;
-            let seconds = decimal(all % 60_000_000_000, 1_000_000_000, "s");
+            let minutes = total / 60_000_000_000;
+            let seconds = decimal(total % 60_000_000_000, 1_000_000_000, "s");
             match (minutes / 60, minutes % 60) {
                 (0, 0) => seconds,
                 (0, minutes) => format!("{minutes}m{seconds}"),

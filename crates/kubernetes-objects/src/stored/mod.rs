@@ -1,33 +1,33 @@
 //! Decodes etcd values into objects as `kubectl get -o json` shows them.
 //!
-//! - `decode`, `types`: protobuf decoding, and the type table that drives it.
-//! - `custom_json`, `crd`: types with a custom JSON form, and CRD version conversion.
+//! - `protobuf_to_json`, `type_table`: protobuf decoding, and the type table that drives it.
+//! - `custom_json`, `crd_conversion`: types with a custom JSON form, and CRD version conversion.
 
-mod crd;
+mod crd_conversion;
 mod custom_json;
-mod decode;
 mod error;
-mod types;
+mod protobuf_to_json;
+mod type_table;
 
-pub use decode::UnknownField;
-pub use error::{EncryptionPrefix, ObjectDecodeError};
+pub use error::{EncryptedValuePrefix, ObjectDecodeError};
+pub use protobuf_to_json::UnknownProtobufField;
 
-use crate::kind::{ENCRYPTED, PROTOBUF};
-use decode::Decoder;
-use etcd_file::wire::{WireValue, first_field, next_field};
+use crate::object_kind::{ENCRYPTED, PROTOBUF};
+use etcd_file::protobuf_wire::{WireValue, first_field, next_field};
+use protobuf_to_json::Decoder;
 use serde_json::{Map, Value};
-use types::TypeTable;
+use type_table::TypeTable;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct DecodedObject {
     pub object: Value,
     /// Fields from a newer Kubernetes version than the type table covers.
-    pub unknown: Vec<UnknownField>,
+    pub unknown: Vec<UnknownProtobufField>,
 }
 
 /// Parses a value's encryption prefix. Returns `None` if the value is not encrypted.
 #[must_use]
-pub fn parse_encryption_prefix(value: &[u8]) -> Option<EncryptionPrefix> {
+pub fn parse_encryption_prefix(value: &[u8]) -> Option<EncryptedValuePrefix> {
     let rest = value.strip_prefix(ENCRYPTED)?;
     let mut parts = rest.splitn(4, |byte| *byte == b':');
     let mut text = || {
@@ -38,7 +38,7 @@ pub fn parse_encryption_prefix(value: &[u8]) -> Option<EncryptionPrefix> {
     };
     let (provider, _version, key) = (text(), text(), text());
     let left = parts.next().map_or(0, <[u8]>::len);
-    Some(EncryptionPrefix {
+    Some(EncryptedValuePrefix {
         provider,
         key,
         start: value.len() - left,
@@ -68,13 +68,13 @@ pub fn read(value: &[u8], revision: i64) -> Result<DecodedObject, ObjectDecodeEr
 
 fn read_json(value: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
     if !value.starts_with(b"{") {
-        return Err(ObjectDecodeError::Foreign);
+        return Err(ObjectDecodeError::NotAnObject);
     }
     let mut object: Value = serde_json::from_slice(value).map_err(ObjectDecodeError::corrupt)?;
     if object.get("kind").is_none() || object.get("apiVersion").is_none() {
-        return Err(ObjectDecodeError::Foreign);
+        return Err(ObjectDecodeError::NotAnObject);
     }
-    crd::convert(&mut object);
+    crd_conversion::convert(&mut object);
     Ok(DecodedObject {
         object,
         unknown: Vec::new(),
@@ -88,7 +88,7 @@ fn read_protobuf(message: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
         let bytes = bytes.unwrap_or_default();
         String::from_utf8_lossy(bytes).into_owned()
     };
-    let meta = first_field(message, 1).ok_or(ObjectDecodeError::Foreign)?;
+    let meta = first_field(message, 1).ok_or(ObjectDecodeError::NotAnObject)?;
     let (api_version, kind) = (text(first_field(meta, 1)), text(first_field(meta, 2)));
     let content = first_field(message, 2).unwrap_or_default();
     let types = TypeTable::all();
@@ -116,9 +116,9 @@ fn read_unknown_kind(
         let (number, field, rest) = next_field(content)?;
         content = rest;
         match (number, field, decoder.types.metadata()) {
-            (1, WireValue::Bytes(bytes), Some(of)) => {
+            (1, WireValue::Bytes(bytes), Some(schema)) => {
                 let mut metadata = Map::new();
-                decoder.message(of, bytes, &mut metadata)?;
+                decoder.message(schema, bytes, &mut metadata)?;
                 object.insert("metadata".into(), metadata.into());
             }
             _ => decoder.add_unknown(number, field),
@@ -172,7 +172,7 @@ mod tests {
     fn preserves_unknown_fields() {
         let object = [field(1, &field(1, b"web")), field(15, b"new")].concat();
         let known = read(&stored("v1", "ConfigMap", &object), 1).unwrap();
-        let unknown = [UnknownField {
+        let unknown = [UnknownProtobufField {
             within: String::new(),
             number: 15,
             content: "bmV3".into(),

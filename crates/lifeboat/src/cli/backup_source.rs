@@ -13,15 +13,15 @@ use {
     super::output,
     super::progress_bar::TerminalProgress,
     crate::cli::signal_guard::SignalGuard,
-    backup::stop::UntilStopped,
+    backup::stop_signal::StopSignalMonitor,
     disk::durable_file,
-    disk::hidden_dir::HiddenDir,
+    disk::staging_dir::HiddenStagingDir,
     offsite::download::error::FetchError,
     offsite::download::foreign_snapshots,
-    offsite::encryption::Identities,
-    offsite::format::{Lineage, LineageId},
+    offsite::encryption::AgeIdentities,
+    offsite::format::{UploadLineage, UploadLineageId},
     offsite::select::notice::SelectionNotice,
-    offsite::select::request::{BackupRequest, DownloadOptions},
+    offsite::select::resolve_and_download::{BackupSelectionCriteria, DownloadOptions},
     offsite::store::{Store, StoreSettings, StoreUrl},
     repository::directory::parse_backup_time,
     repository::transfer::TransferError,
@@ -42,7 +42,7 @@ pub(crate) struct SourceArgs {
 
 /// A resolved backup or snapshot. Dropping it removes any temporary download.
 pub(crate) struct ResolvedSource {
-    pub(crate) chosen: SelectedSnapshot,
+    pub(crate) selected: SelectedSnapshot,
     /// A URL that identifies exactly this off-site backup, on any machine.
     pub(crate) url: Option<String>,
     #[cfg(feature = "offsite")]
@@ -61,36 +61,36 @@ impl SourceArgs {
         self.resolve_before(text.as_ref(), root, dir, None)
     }
 
-    /// Like `resolve`, but selects an off-site backup no later than `moment`.
+    /// Like `resolve`, but selects an off-site backup no later than `target`.
     #[cfg(feature = "offsite")]
     fn resolve_before(
         &self,
         text: &OsStr,
         root: &Path,
         dir: &Path,
-        moment: Option<RecoveryTarget>,
+        target: Option<RecoveryTarget>,
     ) -> anyhow::Result<ResolvedSource> {
         // A path may be arbitrary bytes, but a URL must be UTF-8.
-        let copy = text
+        let remote = text
             .to_str()
-            .map(|text| OffsiteBackupUrl::parse(text, moment));
-        let Some(copy) = copy.transpose()?.flatten() else {
+            .map(|text| OffsiteBackupUrl::parse(text, target));
+        let Some(remote) = remote.transpose()?.flatten() else {
             return Ok(ResolvedSource {
-                chosen: disambiguate_latest(resolve_snapshot(text, root)?, root)?,
+                selected: disambiguate_latest(resolve_snapshot(text, root)?, root)?,
                 url: None,
                 _fetched: None,
             });
         };
         let scratch = durable_file::create_dir_all(dir)
-            .and_then(|()| HiddenDir::create(dir, "", DOWNLOAD_DIR_PREFIX, str::is_empty));
+            .and_then(|()| HiddenStagingDir::create(dir, "", DOWNLOAD_DIR_PREFIX, str::is_empty));
         let scratch = scratch.map_err(|error| {
             anyhow::anyhow!("cannot create a directory in {}: {error}", dir.display())
         })?;
         let fetched = TempDownload(scratch);
-        let (path, url) = match copy.download_foreign_snapshot(&fetched.0.path)? {
+        let (path, url) = match remote.download_foreign_snapshot(&fetched.0.path)? {
             Some(snapshot) => (snapshot, None),
             None => {
-                let path = copy.download_to(self.offsite_key.as_deref(), &fetched.0.path);
+                let path = remote.download_to(self.offsite_key.as_deref(), &fetched.0.path);
                 let path = path.map_err(|error| match error.downcast_ref() {
                     Some(FetchError::Write { .. }) => anyhow::anyhow!(
                         "{error}\nOff-site backups are downloaded to a temporary directory \
@@ -101,12 +101,12 @@ impl SourceArgs {
                     ),
                     _ => error,
                 })?;
-                let url = copy.exact_url(&path);
+                let url = remote.exact_url(&path);
                 (path, url)
             }
         };
         Ok(ResolvedSource {
-            chosen: resolve_snapshot(&path, root)?,
+            selected: resolve_snapshot(&path, root)?,
             url,
             _fetched: Some(fetched),
         })
@@ -120,31 +120,34 @@ impl SourceArgs {
         _: &Path,
         _: Option<RecoveryTarget>,
     ) -> anyhow::Result<ResolvedSource> {
-        let chosen = disambiguate_latest(resolve_snapshot(text, root)?, root)?;
-        Ok(ResolvedSource { chosen, url: None })
+        let selected = disambiguate_latest(resolve_snapshot(text, root)?, root)?;
+        Ok(ResolvedSource {
+            selected,
+            url: None,
+        })
     }
 
-    /// Like `resolve`, but also locates `moment` in the change log in `root`. `latest` then means
+    /// Like `resolve`, but also locates `target` in the change log in `root`. `latest` then means
     /// the most recent backup before that point.
     pub(crate) fn resolve_at(
         &self,
         text: &OsStr,
         root: &Path,
         dir: &Path,
-        moment: Option<RecoveryTarget>,
+        target: Option<RecoveryTarget>,
     ) -> anyhow::Result<(ResolvedSource, Option<ResolvedRecoveryPoint>)> {
-        let Some(moment) = moment else {
+        let Some(target) = target else {
             return Ok((self.resolve(text, root, dir)?, None));
         };
         if text != LATEST {
-            let source = self.resolve_before(text, root, dir, Some(moment))?;
-            let backup = &source.chosen.path;
-            let found = resolve_recovery_point(root, Some(backup), moment, &|_| true)?;
-            return Ok((source, Some(found)));
+            let source = self.resolve_before(text, root, dir, Some(target))?;
+            let backup = &source.selected.path;
+            let point = resolve_recovery_point(root, Some(backup), target, &|_| true)?;
+            return Ok((source, Some(point)));
         }
-        let found = resolve_recovery_point(root, None, moment, &|_| true)?;
-        let source = self.resolve(&found.backup, root, dir)?;
-        Ok((source, Some(found)))
+        let point = resolve_recovery_point(root, None, target, &|_| true)?;
+        let source = self.resolve(&point.backup, root, dir)?;
+        Ok((source, Some(point)))
     }
 
     /// Downloads an off-site backup into the backup directory, where it remains, and returns its
@@ -154,23 +157,23 @@ impl SourceArgs {
         &self,
         text: &str,
         root: &Path,
-        moment: Option<RecoveryTarget>,
+        target: Option<RecoveryTarget>,
     ) -> anyhow::Result<String> {
-        let Some(copy) = OffsiteBackupUrl::parse(text, moment)? else {
+        let Some(remote) = OffsiteBackupUrl::parse(text, target)? else {
             return Ok(text.into());
         };
         durable_file::create_dir_all(root)
             .map_err(|error| anyhow::anyhow!("cannot create {}: {error}", root.display()))?;
-        let path = match copy.download_to(self.offsite_key.as_deref(), root) {
+        let path = match remote.download_to(self.offsite_key.as_deref(), root) {
             // Already downloaded, for example by a --dry-run.
             Err(error) => match error.downcast::<FetchError>()? {
-                FetchError::Brought { place } => place,
+                FetchError::AlreadyDownloaded { path } => path,
                 // Another node may have taken a backup in the same second.
-                FetchError::Transfer(TransferError::There { place }) => anyhow::bail!(
+                FetchError::Transfer(TransferError::AlreadyExists { path }) => anyhow::bail!(
                     "cannot download the backup: {} already contains a different backup. \
                      Run `etcd-lifeboat offsite fetch --to DIR` to download it to another \
                      directory, then pass its path instead of the URL",
-                    place.display()
+                    path.display()
                 ),
                 other => return Err(other.into()),
             },
@@ -199,7 +202,7 @@ impl SourceArgs {
 /// Selects, downloads and verifies an off-site backup, with prompts, warnings and a progress bar.
 #[cfg(feature = "offsite")]
 pub(crate) fn download(
-    request: &BackupRequest<'_>,
+    request: &BackupSelectionCriteria<'_>,
     store: &dyn Store,
     options: &DownloadOptions<'_>,
 ) -> anyhow::Result<(PathBuf, VerifyReport)> {
@@ -211,8 +214,8 @@ pub(crate) fn download(
         &notify,
     )?;
     let bar = TerminalProgress::new();
-    let work = SignalGuard::new()?;
-    let monitor = UntilStopped(work.stop.clone(), bar.clone());
+    let guard = SignalGuard::new()?;
+    let monitor = StopSignalMonitor(guard.stop.clone(), bar.clone());
     let fetched = request.download(
         store,
         &selection,
@@ -223,7 +226,7 @@ pub(crate) fn download(
     );
     bar.finish();
     // An interrupted verification looks like corruption, and the command must not continue.
-    anyhow::ensure!(!work.stop.wanted(), "interrupted");
+    anyhow::ensure!(!guard.stop.is_requested(), "interrupted");
     let needs_other_key = fetched.as_ref().is_err_and(FetchError::needs_other_key);
     fetched.map_err(|error| {
         if needs_other_key && request.name.is_none() {
@@ -240,20 +243,26 @@ pub(crate) fn download(
 }
 
 /// Asks which backup `latest` means if it is ambiguous because etcd was reset or restored.
-fn disambiguate_latest(chosen: SelectedSnapshot, root: &Path) -> anyhow::Result<SelectedSnapshot> {
-    let several = chosen.latest.as_ref().filter(|one| !one.others.is_empty());
-    let Some(latest) = several else {
-        return Ok(chosen);
+fn disambiguate_latest(
+    selected: SelectedSnapshot,
+    root: &Path,
+) -> anyhow::Result<SelectedSnapshot> {
+    let ambiguous = selected
+        .latest
+        .as_ref()
+        .filter(|choice| !choice.others.is_empty());
+    let Some(latest) = ambiguous else {
+        return Ok(selected);
     };
     Ok(SelectedSnapshot {
         path: root.join(prompt::choose(INCARNATION_PROMPT, &latest.options())?),
         latest: None,
-        ..chosen
+        ..selected
     })
 }
 
 #[cfg(feature = "offsite")]
-struct TempDownload(HiddenDir);
+struct TempDownload(HiddenStagingDir);
 
 #[cfg(feature = "offsite")]
 const DOWNLOAD_DIR_PREFIX: &str = "etcd-lifeboat-copy-";
@@ -268,90 +277,92 @@ impl Drop for TempDownload {
 
 #[cfg(feature = "offsite")]
 struct OffsiteBackupUrl<'n> {
-    place: StoreUrl,
+    store: StoreUrl,
     backup: Option<&'n str>,
     node: Option<&'n str>,
     /// If several backups match, selects the most recent one up to this point.
-    moment: Option<RecoveryTarget>,
+    target: Option<RecoveryTarget>,
 }
 
 #[cfg(feature = "offsite")]
 impl<'n> OffsiteBackupUrl<'n> {
     /// Returns `None` if `text` is not a URL.
-    fn parse(text: &'n str, moment: Option<RecoveryTarget>) -> anyhow::Result<Option<Self>> {
+    fn parse(text: &'n str, target: Option<RecoveryTarget>) -> anyhow::Result<Option<Self>> {
         if !text.contains("://") {
             return Ok(None);
         }
-        let (place, which) = match text.split_once('#') {
-            Some((place, which)) => (place, Some(which)),
+        let (store, fragment) = match text.split_once('#') {
+            Some((store, fragment)) => (store, Some(fragment)),
             None => (text, None),
         };
-        let is_backup = |which: &&str| {
+        let is_backup = |fragment: &&str| {
             // The name may have a revision suffix.
-            let name = which.rsplit_once("-r").map_or(*which, |(name, _)| name);
+            let name = fragment
+                .rsplit_once("-r")
+                .map_or(*fragment, |(name, _)| name);
             parse_backup_time(name).is_some()
         };
-        let (node, backup) = match which.and_then(|which| which.split_once('/')) {
+        let (node, backup) = match fragment.and_then(|fragment| fragment.split_once('/')) {
             Some((node, backup)) => (Some(node), Some(backup)),
             None => (
-                which.filter(|which| !is_backup(which)),
-                which.filter(is_backup),
+                fragment.filter(|fragment| !is_backup(fragment)),
+                fragment.filter(is_backup),
             ),
         };
         Ok(Some(OffsiteBackupUrl {
-            place: place.parse()?,
+            store: store.parse()?,
             backup,
             node,
-            moment,
+            target,
         }))
     }
 
     /// Returns the exact URL of a downloaded backup. The URL as given could select a different
     /// backup on another node or a minute later.
-    fn exact_url(&self, brought: &Path) -> Option<String> {
-        let record = restore::RestoreSource::open(brought).ok()?.record?;
-        let (name, revision) = (brought.file_name()?.display(), record.snapshot.revision);
+    fn exact_url(&self, downloaded: &Path) -> Option<String> {
+        let record = restore::RestoreSource::open(downloaded).ok()?.record?;
+        let (name, revision) = (downloaded.file_name()?.display(), record.snapshot.revision);
         // Spell the node name as the store does.
-        let Lineage { node, .. } = Lineage::new(0, &record.node, LineageId(0));
-        Some(format!("{}#{node}/{name}-r{revision}", self.place))
+        let UploadLineage { node, .. } = UploadLineage::new(0, &record.node, UploadLineageId(0));
+        Some(format!("{}#{node}/{name}-r{revision}", self.store))
     }
 
     /// Downloads the snapshot if the URL refers to one from another tool, such as k3s.
     fn download_foreign_snapshot(&self, to: &Path) -> anyhow::Result<Option<PathBuf>> {
         let bar = TerminalProgress::new();
-        let fetched = foreign_snapshots::fetch(&self.place, &StoreSettings::default(), to, &bar);
+        let fetched = foreign_snapshots::fetch(&self.store, &StoreSettings::default(), to, &bar);
         bar.finish();
         Ok(fetched?)
     }
 
     fn download_to(&self, key: Option<&Path>, to: &Path) -> anyhow::Result<PathBuf> {
-        let identities = key.map(Identities::read).transpose()?;
+        let identities = key.map(AgeIdentities::read).transpose()?;
         let settings = StoreSettings::default();
-        let store = self.place.open(&settings)?;
-        let (not_after, not_above) = match self.moment {
+        let store = self.store.open(&settings)?;
+        let (not_after, not_above) = match self.target {
             Some(RecoveryTarget::Time(time)) => (Some(time), None),
             Some(RecoveryTarget::Revision(revision)) if self.backup.is_none() => {
                 (None, Some(revision))
             }
             _ => (None, None),
         };
-        let wanted = BackupRequest {
+        let request = BackupSelectionCriteria {
             name: self.backup,
             node: self.node,
             not_after,
             not_above,
-            ..BackupRequest::default()
+            ..BackupSelectionCriteria::default()
         };
-        let how = DownloadOptions {
+        let options = DownloadOptions {
             identities: identities.as_ref(),
             signer: None,
             to,
         };
-        let (path, report) = download(&wanted, &*store, &how)?;
+        let (path, report) = download(&request, &*store, &options)?;
         anyhow::ensure!(
             report.ok,
             "the off-site backup is corrupt; run `{}` to find another one",
-            text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.place)
+            text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.store)
         );
         Ok(path)
     }

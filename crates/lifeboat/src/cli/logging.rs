@@ -16,19 +16,19 @@ pub(crate) enum LogFormat {
 }
 
 pub(crate) fn start(format: LogFormat) {
-    let lines = tracing_subscriber::fmt::layer()
+    let layer = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_target(false)
         .with_ansi(false);
-    let lines = match format {
-        LogFormat::Text => lines.boxed(),
-        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    let layer = match format {
+        LogFormat::Text => layer.boxed(),
+        LogFormat::Json => layer.json().flatten_event(true).boxed(),
     };
     // Every layer of the Kubernetes client logs the same failure; etcd-lifeboat logs it once.
-    let ours = Targets::new()
+    let filter = Targets::new()
         .with_default(LevelFilter::INFO)
         .with_target("kube", LevelFilter::OFF)
         .with_target("kube_client", LevelFilter::OFF)
         .with_target("kube_runtime", LevelFilter::OFF);
-    registry().with(lines.with_filter(ours)).init();
+    registry().with(layer.with_filter(filter)).init();
 }

@@ -1,6 +1,7 @@
 //! Provides what the commands share: argument handling (`flags`, `backup_source`, `help`), terminal I/O
-//! (`output`, `prompt`, `progress_bar`), `logging`, `exit_code` and the async `runtime`.
+//! (`output`, `prompt`, `progress_bar`), `logging`, `exit_code` and `async_runtime`.
 
+pub(crate) mod async_runtime;
 pub(crate) mod backup_source;
 pub(crate) mod color;
 pub(crate) mod duration;
@@ -11,7 +12,6 @@ pub(crate) mod logging;
 pub(crate) mod output;
 pub(crate) mod progress_bar;
 pub(crate) mod prompt;
-pub(crate) mod runtime;
 #[cfg(feature = "offsite")]
 mod signal_guard;
 pub(crate) mod verify_report;

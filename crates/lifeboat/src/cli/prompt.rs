@@ -15,22 +15,22 @@ pub(crate) struct Confirmation {
 
 impl Confirmation {
     /// Requires the user to type the local member's name, to guard against using the wrong node.
-    pub(crate) fn confirm_member(self, member: &str, what: &str) -> anyhow::Result<()> {
-        self.confirm_word("the name of this member", member, what)
+    pub(crate) fn confirm_member(self, member: &str, message: &str) -> anyhow::Result<()> {
+        self.confirm_word("the name of this member", member, message)
     }
 
-    /// Requires the user to type `word`, which the prompt describes as `called`.
-    pub(crate) fn confirm_word(self, called: &str, word: &str, what: &str) -> anyhow::Result<()> {
+    /// Requires the user to type `word`, which the prompt describes as `label`.
+    pub(crate) fn confirm_word(self, label: &str, word: &str, message: &str) -> anyhow::Result<()> {
         if self.is_given {
             return Ok(());
         }
         if !std::io::stdin().is_terminal() {
             bail!(
                 "confirmation required; run this command in a terminal or pass --yes to \
-                 proceed:\n{what}"
+                 proceed:\n{message}"
             );
         }
-        eprint!("\n{what}\nType {called} ({word}) to continue: ");
+        eprint!("\n{message}\nType {label} ({word}) to continue: ");
         std::io::stderr()
             .flush()
             .context("cannot display the prompt")?;

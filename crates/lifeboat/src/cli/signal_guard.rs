@@ -1,7 +1,7 @@
 //! Gives a command time to clean up after a signal.
 
-use super::runtime::runtime;
-use backup::stop::{STOP_WITHIN, Stop};
+use super::async_runtime::runtime;
+use backup::stop_signal::{STOP_WITHIN, StopSignal};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
@@ -11,18 +11,18 @@ const INTERRUPTED: i32 = 130;
 /// Delays exit after a signal so that its holder can clean up. The process still exits after
 /// `STOP_WITHIN` in case the holder hangs, or immediately if no guard exists.
 pub(crate) struct SignalGuard {
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopSignal,
 }
 
 static ACTIVE_GUARDS: AtomicUsize = AtomicUsize::new(0);
 
 impl SignalGuard {
     pub(crate) fn new() -> anyhow::Result<Self> {
-        static STOP: Mutex<Option<Stop>> = Mutex::new(None);
-        let mut known = STOP.lock().unwrap_or_else(PoisonError::into_inner);
-        let stop = match &*known {
+        static STOP: Mutex<Option<StopSignal>> = Mutex::new(None);
+        let mut shared = STOP.lock().unwrap_or_else(PoisonError::into_inner);
+        let stop = match &*shared {
             Some(stop) => stop.clone(),
-            None => known.insert(spawn_signal_watcher()?).clone(),
+            None => shared.insert(spawn_signal_watcher()?).clone(),
         };
         ACTIVE_GUARDS.fetch_add(1, Ordering::Relaxed);
         Ok(SignalGuard { stop })
@@ -36,9 +36,9 @@ impl Drop for SignalGuard {
 }
 
 /// Spawns a thread that waits for a signal and then exits the process.
-fn spawn_signal_watcher() -> anyhow::Result<Stop> {
+fn spawn_signal_watcher() -> anyhow::Result<StopSignal> {
     let runtime = runtime()?;
-    let stop = runtime.block_on(async { Stop::on_signals() })?;
+    let stop = runtime.block_on(async { StopSignal::on_signals() })?;
     let watched = stop.clone();
     std::thread::spawn(move || {
         runtime.block_on(async {

@@ -1,13 +1,13 @@
 //! Implements `etcd-lifeboat backup`.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, RetentionTypeArg};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
-use crate::cli::runtime::runtime;
 use anyhow::Context;
-use backup::stop::{Stop, UntilStopped};
+use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use backup::{BackupRunError, BackupRunSettings, BackupRunner, PublishedBackup};
 use disk::DiskWatchdog;
 use host::sandbox;
@@ -77,7 +77,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .retention
         .policy(args.kind, DEFAULT_MAX_BACKUPS)
         .map_err(usage_error)?;
-    let runs = args.node.run_settings(&args.origin, Trigger::Command)?;
+    let instances = args.node.run_settings(&args.origin, Trigger::Command)?;
     let repository = Repository::create(&args.backup_dir)?;
     if let Err(problem) = sandbox::restrict_writes_to(&args.backup_dir) {
         output::note(&format!(
@@ -87,53 +87,54 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let bar = TerminalProgress::new();
     let stop = {
-        let _inside = runtime.enter();
-        Stop::on_signals().context("cannot install signal handlers")?
+        let _guard = runtime.enter();
+        StopSignal::on_signals().context("cannot install signal handlers")?
     };
-    let maker = BackupTask {
+    let task = BackupTask {
         keep: RetentionConfig::without_tiers(policy),
         // A timeout that overflows the clock means no deadline.
         deadline: Instant::now().checked_add(args.lock_timeout),
         bar: bar.clone(),
         stop,
     };
-    let (made, others) = runtime.block_on(async {
-        let made = maker.take_backup(repository, &runs.main).await;
+    let (backup, others) = runtime.block_on(async {
+        let backup = task.take_backup(repository, &instances.main).await;
         let mut others = Vec::new();
-        for settings in &runs.others {
+        for settings in &instances.others {
             let name = settings.etcd.clone().unwrap_or_default();
             let path = Repository::additional_etcd_root(&args.backup_dir, &name);
-            let made = match Repository::create(&path) {
-                Ok(repository) => maker.take_backup(repository, settings).await,
+            let backup = match Repository::create(&path) {
+                Ok(repository) => task.take_backup(repository, settings).await,
                 Err(error) => Err(error.into()),
             };
-            others.push((name, made));
+            others.push((name, backup));
         }
-        (made, others)
+        (backup, others)
     });
     // A hung disk must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_millis(200));
     bar.finish();
     let mut code = exit_code::SUCCESS;
-    let mut made_others = Vec::new();
-    for (name, made) in others {
-        match made {
-            Ok(made) => made_others.push(made),
+    let mut other_backups = Vec::new();
+    for (name, backup) in others {
+        match backup {
+            Ok(backup) => other_backups.push(backup),
             Err(error) => {
                 output::error(&format!("etcd {name}: {error}"));
                 code = exit_code::FAILURE;
             }
         }
     }
-    let made = made?;
+    let backup = backup?;
     let text = match args.output {
         Format::Json => output::json(&BackupOutput {
-            record: &made.record,
-            other_etcds: made_others.iter().map(|made| &made.record).collect(),
+            record: &backup.record,
+            other_etcds: other_backups.iter().map(|backup| &backup.record).collect(),
         })?,
         Format::Table => {
-            let all = std::iter::once(&made).chain(&made_others);
-            all.map(|made| summary(&made.path, &made.record)).collect()
+            let all = std::iter::once(&backup).chain(&other_backups);
+            all.map(|backup| summary(&backup.path, &backup.record))
+                .collect()
         }
     };
     output::print(&text);
@@ -155,7 +156,7 @@ struct BackupTask {
     /// When to stop waiting for a repository lock.
     deadline: Option<Instant>,
     bar: TerminalProgress,
-    stop: Stop,
+    stop: StopSignal,
 }
 
 impl BackupTask {
@@ -169,7 +170,7 @@ impl BackupTask {
             has_hung: false,
             disk: DiskWatchdog::default(),
             now: Timestamp::now,
-            monitor: Arc::new(UntilStopped(self.stop.clone(), self.bar.clone())),
+            monitor: Arc::new(StopSignalMonitor(self.stop.clone(), self.bar.clone())),
             on_event: {
                 let bar = self.bar.clone();
                 // To standard error, because scripts read the result from standard output.
@@ -177,14 +178,18 @@ impl BackupTask {
             },
         };
         loop {
-            match self.stop.or_end(runner.run(settings, self.keep)).await {
+            match self
+                .stop
+                .run_until_stopped(runner.run(settings, self.keep))
+                .await
+            {
                 Err(BackupRunError::Repository(RepositoryError::Locked { .. }))
-                    if !self.stop.wanted()
+                    if !self.stop.is_requested()
                         && self.deadline.is_none_or(|at| Instant::now() < at) =>
                 {
                     self.stop.sleep(LOCK_RETRY_INTERVAL).await;
                 }
-                made => return made,
+                backup => return backup,
             }
         }
     }

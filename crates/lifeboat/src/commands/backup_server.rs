@@ -1,5 +1,6 @@
 //! Implements `etcd-lifeboat backup-server`, which takes verified backups on a schedule.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 #[cfg(feature = "offsite")]
@@ -9,25 +10,24 @@ use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
-use crate::cli::runtime::runtime;
 use crate::commands::objects::upgrade_check;
 use anyhow::Context;
-use backup::node::NodeOptions;
-use backup::stop::Stop;
+use backup::node_discovery::NodeDiscoveryOptions;
+use backup::stop_signal::StopSignal;
 use host::sandbox;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 #[cfg(feature = "kubernetes")]
 use policy::metadata::is_valid_origin;
-use policy::retention::tiers::{MAX_PERIODS, RetentionConfig, TieredRetention};
+use policy::retention::tiers::{MAX_PERIODS, RetentionConfig, TieredRetentionSettings};
 use policy::schedule::cron;
 use policy::schedule::cron::Schedule;
 use policy::schedule::defrag_window::DefragWindow;
 use repository::directory::DEFAULT_ROOT;
 #[cfg(feature = "offsite")]
-use server::UploadConfig;
-use server::backup_server::ServerOptions;
-use server::{BackupPlan, ScheduleSettings};
+use server::UploadMode;
+use server::backup_server::BackupServerOptions;
+use server::{BackupPlan, ScheduleAndRetention};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
@@ -135,7 +135,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if let Err(problem) = sandbox::restrict_writes_to(&args.backup_path) {
         tracing::warn!("cannot enable the filesystem sandbox: {problem}; continuing without it");
     }
-    let options = ServerOptions {
+    let options = BackupServerOptions {
         node,
         backup_path: args.backup_path,
         plan,
@@ -156,26 +156,26 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let serving = AssertUnwindSafe(|| {
         runtime.block_on(async {
-            let stop = Stop::on_signals().context("cannot install signal handlers")?;
+            let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
             server::backup_server::run(options, stop).await;
             anyhow::Ok(exit_code::SUCCESS)
         })
     });
-    let ended = catch_unwind(serving);
+    let result = catch_unwind(serving);
     // A backup run blocked on a hung disk must not keep the process alive, even after a panic.
     runtime.shutdown_timeout(Duration::from_millis(200));
-    ended.unwrap_or_else(|bug| resume_unwind(bug))
+    result.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 impl Args {
     #[cfg(feature = "offsite")]
-    fn uploads(&self) -> Result<UploadConfig, String> {
+    fn uploads(&self) -> Result<UploadMode, String> {
         self.offsite
             .config(&TimeZone::get(&self.timezone).unwrap_or(TimeZone::UTC))
     }
 
     /// Validates the flags. The error names the invalid flag and suggests a valid value.
-    fn check(&self) -> Result<(BackupPlan, NodeOptions), String> {
+    fn check(&self) -> Result<(BackupPlan, NodeDiscoveryOptions), String> {
         #[cfg(feature = "kubernetes")]
         if let Some(name) = &self.follow_backup {
             if !is_valid_origin(name) {
@@ -184,7 +184,7 @@ impl Args {
                      name such as \"default\""
                 ));
             }
-            return Ok((BackupPlan::Reading, self.node.options()?));
+            return Ok((BackupPlan::Loading, self.node.options()?));
         }
         let schedule = Schedule::parse(&self.schedule).map_err(|error| error.to_string())?;
         let zone = TimeZone::get(&self.timezone).map_err(|_| {
@@ -202,17 +202,17 @@ impl Args {
         }
         let keep = RetentionConfig {
             policy: self.retention.policy(self.kind, DEFAULT_MAX_BACKUPS)?,
-            history: TieredRetention::Kept {
+            history: TieredRetentionSettings::Kept {
                 hourly: self.keep_hourly,
                 daily: self.keep_daily,
             },
         };
         let node = self.node.options()?;
         if !self.enabled {
-            let why = "backups are disabled on this node (--enabled=false)";
-            return Ok((BackupPlan::Off(why.into()), node));
+            let reason = "backups are disabled on this node (--enabled=false)";
+            return Ok((BackupPlan::Off(reason.into()), node));
         }
-        let settings = ScheduleSettings {
+        let settings = ScheduleAndRetention {
             schedule_text: self.schedule.clone(),
             schedule,
             zone,
@@ -222,16 +222,16 @@ impl Args {
     }
 }
 
-fn dry_run(args: &Args, node: &NodeOptions) -> anyhow::Result<u8> {
-    let found = match node.find_member() {
-        Ok(found) => found,
+fn dry_run(args: &Args, node: &NodeDiscoveryOptions) -> anyhow::Result<u8> {
+    let member = match node.find_member() {
+        Ok(member) => member,
         Err(problem) => {
             output::error(&problem.to_string());
             return Ok(exit_code::FAILURE);
         }
     };
     let text = match args.output {
-        output::Format::Json => output::json(&found)?,
+        output::Format::Json => output::json(&member)?,
         output::Format::Table => {
             let none = || "-".to_string();
             let lines = |items: Vec<String>| {
@@ -241,19 +241,19 @@ fn dry_run(args: &Args, node: &NodeOptions) -> anyhow::Result<u8> {
                     items.join("\n")
                 }
             };
-            let mut not_archived = found.not_archived;
-            not_archived.extend(found.missing);
+            let mut not_archived = member.not_archived;
+            not_archived.extend(member.missing);
             output::table(
                 ["SETTING", "VALUE"],
                 [
-                    ["platform".into(), found.platform.name().into()],
-                    ["found in".into(), lines(found.found_in)],
-                    ["endpoint".into(), found.endpoint],
-                    ["cacert".into(), found.cacert.unwrap_or_else(none)],
-                    ["cert".into(), found.cert.unwrap_or_else(none)],
-                    ["key".into(), found.key.unwrap_or_else(none)],
-                    ["data dir".into(), found.data_dir.unwrap_or_else(none)],
-                    ["archived".into(), lines(found.resources)],
+                    ["platform".into(), member.platform.name().into()],
+                    ["found in".into(), lines(member.found_in)],
+                    ["endpoint".into(), member.endpoint],
+                    ["cacert".into(), member.cacert.unwrap_or_else(none)],
+                    ["cert".into(), member.cert.unwrap_or_else(none)],
+                    ["key".into(), member.key.unwrap_or_else(none)],
+                    ["data dir".into(), member.data_dir.unwrap_or_else(none)],
+                    ["archived".into(), lines(member.resources)],
                     ["not archived".into(), lines(not_archived)],
                     ["backup dir".into(), args.backup_path.display().to_string()],
                     [

@@ -6,13 +6,13 @@ use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::commands::objects::raw;
-use crate::commands::objects::raw::select::{RawArgs, key_range, parse_point_in_time};
+use crate::commands::objects::raw::key_selection::{RawArgs, key_range, parse_point_in_time};
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use etcd_file::keyspace::KeyDifferenceKind;
 use kubernetes_objects::ObjectIdentity;
 use repository::directory::DEFAULT_ROOT;
 use restore::{
-    ChangedKey, DiffSide, DiffSummary, DiffTotals, KeyRecord, KeyspaceDiff, RecoveryTarget,
+    ChangedKey, DiffKeyState, DiffSide, DiffSummary, DiffTotals, KeyspaceDiff, RecoveryTarget,
     RestoreSource, display_kind, temporary_snapshot, write_diff_json,
 };
 use state_view::RequestedPoint;
@@ -87,14 +87,14 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let moment = args.moment.point_in_time().map_err(usage_error)?;
+    let target = args.moment.point_in_time().map_err(usage_error)?;
     let (root, dir) = (&args.backup_path, Path::new("."));
     let Some(to) = &args.to else {
         let since = parse_point_in_time(&PointInTimeArgs {
             at: args.since,
             at_revision: args.since_revision,
         })?;
-        let until = moment.map_or(RequestedPoint::Newest, |moment| match moment {
+        let until = target.map_or(RequestedPoint::Newest, |target| match target {
             RecoveryTarget::Time(time) => RequestedPoint::Time(time),
             RecoveryTarget::Revision(revision) => RequestedPoint::Revision(revision),
         });
@@ -102,13 +102,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return raw::diff::run(&keys, [since, until], root, args.output);
     };
     let from = args.source.resolve(&args.from, root, dir)?;
-    let (to, found) = args.source.resolve_at(to, root, dir, moment)?;
-    let (from, to) = (&from.chosen, &to.chosen);
+    let (to, resolved) = args.source.resolve_at(to, root, dir, target)?;
+    let (from, to) = (&from.selected, &to.selected);
     if let Some(latest) = from.latest.as_ref().or(to.latest.as_ref()) {
         output::note(&latest.reason);
     }
     let bar = TerminalProgress::new();
-    let later = match found.and_then(|found| found.point) {
+    let replayed = match resolved.and_then(|resolved| resolved.point) {
         None => None,
         Some(point) => {
             let mut source = RestoreSource::open(&to.path)?;
@@ -116,9 +116,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Some(temporary_snapshot(&source, &bar)?)
         }
     };
-    let place = later.as_ref().map_or(&to.path, |later| &later.path);
-    let mut difference = KeyspaceDiff::read(&from.path, place, args.wal_dir.as_deref(), &bar)?;
-    if later.is_some() {
+    let to_path = replayed
+        .as_ref()
+        .map_or(&to.path, |replayed| &replayed.path);
+    let mut difference = KeyspaceDiff::read(&from.path, to_path, args.wal_dir.as_deref(), &bar)?;
+    if replayed.is_some() {
         difference.to.path.clone_from(&to.path);
     }
     match args.output {
@@ -202,7 +204,7 @@ fn format_entry_count(count: u64) -> String {
 }
 
 fn row(key: &ChangedKey) -> [String; 3] {
-    let revision = |record: &Option<KeyRecord>| {
+    let revision = |record: &Option<DiffKeyState>| {
         let record = record.as_ref();
         record.map_or("-".to_string(), |record| record.mod_revision.to_string())
     };

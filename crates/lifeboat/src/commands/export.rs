@@ -1,13 +1,13 @@
 //! Implements `etcd-lifeboat export` and `kubectl lifeboat export`.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
-use crate::cli::flags::cluster::ClusterArgs;
+use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
 use crate::cli::progress_bar::TerminalProgress;
-use crate::cli::runtime::runtime;
 use crate::cli::verify_report::format_report;
 use anyhow::{Context, bail};
-use backup::stop::{Stop, UntilStopped};
+use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use cluster_client::pods::exec::BackupOnNode;
 use disk::progress::SharedMonitor;
 use operator::export::{ExportError, ExportEvent, ExportOptions, download};
@@ -70,11 +70,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         ));
     }
     if let Some(name) = &backup.name {
-        let place = args.to.join(name);
+        let path = args.to.join(name);
         anyhow::ensure!(
-            !place.exists(),
+            !path.exists(),
             "{} already exists: remove it, or choose another directory with --to",
-            place.display()
+            path.display()
         );
     }
     output::require_directory(&args.to)?;
@@ -86,7 +86,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 async fn export(args: &Args, backup: &BackupOnNode, bar: &TerminalProgress) -> anyhow::Result<u8> {
-    let stop = Stop::on_signals().context("cannot install signal handlers")?;
+    let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
     let client = tokio::select! {
         client = args.cluster.client() => client?,
         () = stop.wait() => bail!(ExportError::Interrupted),
@@ -99,25 +99,25 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &TerminalProgress) -> a
     };
     let monitor: SharedMonitor = Arc::new(bar.clone());
     let notify = |event: ExportEvent<'_>| bar.print(&event.to_string());
-    let arrived = download(&client, &options, &monitor, &notify, stop.wait()).await?;
-    let name = arrived.name().to_string();
+    let received = download(&client, &options, &monitor, &notify, stop.wait()).await?;
+    let name = received.name().to_string();
     let node = &backup.node;
-    let monitor = UntilStopped(stop.clone(), bar.clone());
+    let monitor = StopSignalMonitor(stop.clone(), bar.clone());
     // On a separate thread, so that signals are still handled.
-    let proving = tokio::task::spawn_blocking(move || arrived.verify_and_publish(&monitor));
-    let proven = proving.await;
+    let verifying = tokio::task::spawn_blocking(move || received.verify_and_publish(&monitor));
+    let verified = verifying.await;
     bar.finish();
-    let (place, report) = proven.context("cannot verify the backup")??;
+    let (path, report) = verified.context("cannot verify the backup")??;
     if report.ok {
         let size = report.size_bytes.map(output::size).unwrap_or_default();
         output::print(&format!(
             "{}: backup {name} from {node}, {size}, revision {}, verified locally\n",
-            place.display(),
+            path.display(),
             report.revision.unwrap_or_default()
         ));
         return Ok(exit_code::SUCCESS);
     }
-    if stop.wanted() {
+    if stop.is_requested() {
         bail!(ExportError::Interrupted);
     }
     output::print(&format_report(&name, &report));

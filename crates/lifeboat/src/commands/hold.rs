@@ -27,13 +27,13 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let repository = Repository::open_as_owner(&args.backup_path)?;
     let name = &args.name;
-    let done = if args.release {
+    let status = if args.release {
         repository.release(name)?;
         "is no longer held; the retention policy applies to it again"
     } else {
         repository.hold(name)?;
         "is now held and will not be removed automatically"
     };
-    output::print(&format!("{name} {done}\n"));
+    output::print(&format!("{name} {status}\n"));
     Ok(exit_code::SUCCESS)
 }

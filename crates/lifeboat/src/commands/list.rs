@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use policy::metadata::join_level_names;
 use policy::quota::usage::{describe_usage, quota_warning};
 use repository::change_log::{ChangeLog, ChangeLogCoverage};
-use repository::directory::Provenance;
+use repository::directory::LocalOrImported;
 use repository::directory::{DEFAULT_ROOT, Repository, RepositoryEntry};
 use repository::status::RepositoryStatus;
 use repository::timeline::Timeline;
@@ -86,15 +86,15 @@ fn format_previous_clusters(repository: &Repository, entries: &[RepositoryEntry]
     let Ok(timeline) = Timeline::load(repository, entries) else {
         return String::new();
     };
-    let former = timeline.incarnations().into_iter().filter_map(|(_, life)| {
-        let newest = life.newest.clone().filter(|_| !life.is_running)?;
+    let previous = timeline.incarnations().into_iter().filter_map(|(_, incarnation)| {
+        let newest = incarnation.newest.clone().filter(|_| !incarnation.is_running)?;
         Some(
             output::one_line(&format!(
-                "{newest} is the last backup taken before etcd was reset or restored ({life})."
+                "{newest} is the last backup taken before etcd was reset or restored ({incarnation})."
             )) + "\n",
         )
     });
-    former.collect()
+    previous.collect()
 }
 
 fn format_change_log_coverage(repository: &Repository) -> String {
@@ -156,7 +156,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                     [
                         output::one_line(&name),
                         match line.provenance {
-                            None | Some(Provenance::Local) => line.kind.into(),
+                            None | Some(LocalOrImported::Local) => line.kind.into(),
                             Some(imported) => format!("{} ({})", line.kind, imported.name()),
                         },
                         or_dash(line.origin),

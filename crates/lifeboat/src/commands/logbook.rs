@@ -4,10 +4,10 @@ use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::civil::Date;
 use jiff::{Timestamp, Zoned};
-use policy::point_in_time::parse_time;
+use policy::time_parser::parse_time;
 use repository::directory::{DEFAULT_ROOT, Repository};
 use repository::logbook::daily_summary::RawLogbookLine;
-use repository::logbook::event::{IncarnationCause, RestoreEvent};
+use repository::logbook::event::{NewIncarnationCause, RestoreEvent};
 use repository::logbook::file::Logbook;
 use repository::logbook::format::{daily_summaries, utc_date};
 use repository::logbook::{DailySummary, LogbookEvent, Timestamped};
@@ -74,8 +74,8 @@ fn format_json_lines(text: &[u8], since: Timestamp) -> String {
         let at = line.get("at").and_then(Value::as_str);
         let at: Option<Timestamp> = at.and_then(|at| at.parse().ok());
         let is_day = line.get("kind").is_some_and(|kind| kind == "day");
-        let is_wanted = |at| at >= since || is_day && utc_date(at) >= utc_date(since);
-        if at.is_some_and(is_wanted)
+        let in_range = |at| at >= since || is_day && utc_date(at) >= utc_date(since);
+        if at.is_some_and(in_range)
             && let Ok(line) = json_line(&line)
         {
             shown += &line;
@@ -140,21 +140,21 @@ fn describe_day(day: &DailySummary) -> Vec<String> {
 }
 
 fn describe_event(line: &RawLogbookLine) -> String {
-    let known = Timestamped::<LogbookEvent>::deserialize(&Value::Object(line.clone()));
-    match known.map(|line| line.what) {
+    let parsed = Timestamped::<LogbookEvent>::deserialize(&Value::Object(line.clone()));
+    match parsed.map(|line| line.what) {
         Ok(LogbookEvent::Version(version)) => {
             format!(
                 "{} changed from {} to {}",
                 version.of, version.from, version.to
             )
         }
-        Ok(LogbookEvent::Life(life)) => {
-            let noticed = match life.because {
-                IncarnationCause::OtherCluster => "cluster ID changed",
-                IncarnationCause::RevisionFell => "revision decreased",
-                IncarnationCause::OtherData => "data diverged",
+        Ok(LogbookEvent::Life(event)) => {
+            let cause = match event.because {
+                NewIncarnationCause::OtherCluster => "cluster ID changed",
+                NewIncarnationCause::RevisionFell => "revision decreased",
+                NewIncarnationCause::OtherData => "data diverged",
             };
-            format!("etcd was reset or restored ({noticed})")
+            format!("etcd was reset or restored ({cause})")
         }
         Ok(LogbookEvent::Restore(restore)) => describe_restore(&restore),
         // The event was written by a newer version.

@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat manifests`.
 
 use crate::cli::{exit_code, output};
-use cluster_client::node_layout::parse_node_directory;
+use cluster_client::host_mounts::parse_node_directory;
 use operator::install::manifests::{InstallOptions, InstallTarget, all};
 use operator::install::monitoring::parse_docs_url;
 

@@ -9,7 +9,7 @@ pub(crate) mod diff;
 pub(crate) mod export;
 pub(crate) mod hold;
 #[cfg(feature = "kubernetes")]
-pub(crate) mod hold_on_node;
+pub(crate) mod kubectl_hold;
 pub(crate) mod list;
 pub(crate) mod logbook;
 pub(crate) mod man_pages;

@@ -1,11 +1,11 @@
 //! Implements `kubectl lifeboat move-resources`.
 
-use crate::cli::flags::cluster::ClusterArgs;
+use crate::cli::async_runtime::runtime;
+use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::prompt::{Confirmation, report_step};
-use crate::cli::runtime::runtime;
 use crate::cli::{exit_code, output};
 use cluster_api::api_group::ApiGroup;
-use operator::install::move_resources::GroupMigration;
+use operator::install::api_group_migration::ApiGroupMigration;
 
 /// Move all Backups and EtcdBackups to or from the lifeboat.etcd.io API group
 ///
@@ -40,7 +40,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let (to, place) = if args.back {
+    let (to, groups) = if args.back {
         (
             ApiGroup::OpenShift,
             "config.openshift.io and operator.openshift.io",
@@ -51,12 +51,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     runtime.block_on(async {
         let client = args.cluster.client().await?;
-        let mut prepared = GroupMigration::prepare(client, to).await?;
+        let mut prepared = ApiGroupMigration::prepare(client, to).await?;
         for note in &prepared.notes {
             output::note(note);
         }
         if prepared.is_done {
-            output::print(&format!("all Backups and EtcdBackups are in {place}\n"));
+            output::print(&format!("all Backups and EtcdBackups are in {groups}\n"));
             return Ok(exit_code::SUCCESS);
         }
         for object in &prepared.objects {
@@ -70,17 +70,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         if args.dry_run {
             return Ok(exit_code::SUCCESS);
         }
-        let consent = Confirmation { is_given: args.yes };
-        consent.confirm_word(
+        let confirmation = Confirmation { is_given: args.yes };
+        confirmation.confirm_word(
             "the confirmation word",
             "move",
             &format!(
-                "The objects listed above will be moved to {place}. Backups continue during the \
+                "The objects listed above will be moved to {groups}. Backups continue during the \
                  move. Afterward, update the apiVersion in any manifests for these objects."
             ),
         )?;
         prepared.run(&report_step).await?;
-        output::print(&format!("all Backups and EtcdBackups are in {place}\n"));
+        output::print(&format!("all Backups and EtcdBackups are in {groups}\n"));
         Ok(exit_code::SUCCESS)
     })
 }

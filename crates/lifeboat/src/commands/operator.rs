@@ -1,17 +1,17 @@
 //! Implements `etcd-lifeboat operator`.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
-use crate::cli::runtime::runtime;
 use anyhow::Context;
-use backup::stop::Stop;
+use backup::stop_signal::StopSignal;
 use cluster_api::annotations::placement::StorageMode;
 use cluster_client::cluster_info::FEATURE_GATE;
-use cluster_client::node_layout::parse_node_directory;
-use operator::options::{ControllerSet, OperatorOptions};
-use platform::NodeLayout;
+use cluster_client::host_mounts::parse_node_directory;
+use operator::options::{EnabledControllers, OperatorOptions};
+use platform::NodeFileLayout;
 use std::net::SocketAddr;
 
 /// Back up etcd on every control-plane node of a Kubernetes cluster
@@ -89,7 +89,7 @@ async fn connect() -> anyhow::Result<kube::Client> {
         return cluster_client::connect(config)
             .context("cannot use the in-cluster connection settings");
     }
-    let client = kubeconfig::ApiServerConnection::new(settings)?
+    let client = kubeconfig::KubeClientFactory::new(settings)?
         .client()
         .await?;
     Ok(cluster_client::with_request_timeout(client, None))
@@ -98,16 +98,17 @@ async fn connect() -> anyhow::Result<kube::Client> {
 /// Runs the operator until it receives a shutdown signal or loses its Lease.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let checked = parse_feature_gates(&args.feature_gates).and_then(|gate| {
-        let chosen = ControllerSet::parse(&args.controllers).map_err(|error| error.to_string())?;
+        let enabled =
+            EnabledControllers::parse(&args.controllers).map_err(|error| error.to_string())?;
         let layout = args
             .node_layout
             .as_deref()
-            .map(NodeLayout::parse)
+            .map(NodeFileLayout::parse)
             .transpose()
             .map_err(|error| error.to_string())?;
         let storage =
             StorageMode::parse(&args.storage).map_err(|problem| format!("--storage: {problem}"))?;
-        Ok((gate, chosen, layout, storage))
+        Ok((gate, enabled, layout, storage))
     });
     let (automated_backup, controllers, layout, storage) = checked.map_err(usage_error)?;
     logging::start(args.log_format);
@@ -131,16 +132,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         backup_flags: args.backup_flag,
     };
     let runtime = runtime()?;
-    let ended = runtime.block_on(async {
-        let stop = Stop::on_signals().context("cannot install signal handlers")?;
+    let result = runtime.block_on(async {
+        let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
         let client = connect().await?;
         server::operator_server::run(client, options, args.listen, secure_listener, &stop)
             .await
             .context("the operator is shutting down")?;
-        anyhow::Ok(stop.wanted())
+        anyhow::Ok(stop.is_requested())
     });
     // Always exit, so that the remaining tasks cannot write. The next process waits for the Lease.
-    match ended {
+    match result {
         Ok(true) => Ok(exit_code::SUCCESS),
         Ok(false) => anyhow::bail!("a controller stopped unexpectedly"),
         Err(error) => {

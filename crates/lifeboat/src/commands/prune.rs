@@ -5,7 +5,7 @@ use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, Retention
 use crate::cli::output::{self, Format};
 use policy::retention::rules::RetentionLimit;
 use repository::directory::{DEFAULT_ROOT, Repository};
-use repository::prune::{Outcome, Request};
+use repository::prune::{ManualPruneOutcome, ManualPruneRequest};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -71,10 +71,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let repository = Repository::open_as_owner(&args.backup_path)?;
     let request = match &args.forget {
-        Some(name) => Request::Forget(name),
-        None => Request::Policy(policy),
+        Some(name) => ManualPruneRequest::Forget(name),
+        None => ManualPruneRequest::Policy(policy),
     };
-    let Outcome {
+    let ManualPruneOutcome {
         removals,
         kept,
         problems,
@@ -95,14 +95,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             output::json(&pruned)?
         }
         Format::Table => {
-            let done = if args.dry_run {
+            let verb = if args.dry_run {
                 "would remove"
             } else {
                 "removed"
             };
             let lines = removals
                 .iter()
-                .map(|removal| format!("{done} {}: {}\n", removal.name, removal.reason));
+                .map(|removal| format!("{verb} {}: {}\n", removal.name, removal.reason));
             lines.collect::<String>() + &format!("{} retained\n", counted(kept.len(), "backup"))
         }
     };

@@ -1,15 +1,15 @@
 //! Implements `kubectl lifeboat backup`, which a `Backup`'s CronJob runs as `request-backup`.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
-use crate::cli::flags::cluster::ClusterArgs;
+use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
-use crate::cli::runtime::runtime;
 use anyhow::{Context, anyhow, bail};
-use backup::stop::Stop;
-use cluster_client::node_backups::offsite_url;
-use cluster_client::request_result::BackupRequestResult;
-use operator::requests::etcd_backup;
-use operator::requests::etcd_backup::{OwnerJob, RequestOptions};
+use backup::stop_signal::StopSignal;
+use cluster_client::backup_request_result::BackupRequestResult;
+use cluster_client::node_backup_times::offsite_url;
+use operator::request_backup::via_etcd_backup;
+use operator::request_backup::via_etcd_backup::{BackupRequestOptions, EtcdBackupOwnerJob};
 use std::time::Duration;
 
 /// Create an EtcdBackup and wait for the result
@@ -52,7 +52,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let owner = match (args.job_name, args.job_uid) {
-        (Some(name), Some(uid)) => Some(OwnerJob { name, uid }),
+        (Some(name), Some(uid)) => Some(EtcdBackupOwnerJob { name, uid }),
         (None, None) => None,
         _ => {
             return Err(usage_error(
@@ -60,8 +60,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             ));
         }
     };
-    let is_for_a_person = owner.is_none() && args.pvc_name.is_empty();
-    let options = RequestOptions {
+    let suggest_offsite = owner.is_none() && args.pvc_name.is_empty();
+    let options = BackupRequestOptions {
         name: args.name,
         backup: args.backup,
         node: args.node,
@@ -70,12 +70,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         timeout: args.timeout,
     };
     let runtime = runtime()?;
-    let (ended, copies) = runtime.block_on(async {
-        let stop = Stop::on_signals().context("cannot install signal handlers")?;
+    let (result, destination) = runtime.block_on(async {
+        let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
         let client = args.cluster.client().await?;
-        let report = |what: &str| eprintln!("{}", output::one_line(what));
+        let report = |line: &str| eprintln!("{}", output::one_line(line));
         let requested = tokio::select! {
-            requested = etcd_backup::run(client.clone(), &options, &report) => requested,
+            requested = via_etcd_backup::run(client.clone(), &options, &report) => requested,
             () = stop.wait() => bail!("interrupted. If the EtcdBackup was already created, the backup will continue; \
              check its status with `kubectl get etcdbackups`"),
         };
@@ -87,17 +87,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         })?;
         // The user may assume that the backup is uploaded immediately. The reminder is skipped
         // without permission to read NodeBackups.
-        let url = if is_for_a_person {
+        let url = if suggest_offsite {
             offsite_url(&client).await
         } else {
             None
         };
         anyhow::Ok((requested, url))
     })?;
-    match ended {
+    match result {
         BackupRequestResult::Completed { name, message } => {
             output::print(&format!("{name}: {}\n", output::one_line(&message)));
-            if let Some(url) = copies {
+            if let Some(url) = destination {
                 output::note(&format!(
                     "this backup is currently stored only on the nodes. Uploads to {url} run on a \
                      separate schedule. Run `kubectl lifeboat status` to see the most recent \

@@ -1,34 +1,35 @@
 //! Implements `etcd-lifeboat restore`.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::flags::revision_bump::{BumpArgs, parse_bump};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
-use crate::cli::runtime::runtime;
 use crate::commands::cluster_restore::terminal::options_table;
 use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use kubernetes_objects::encryption::EncryptedResources;
+use kubernetes_objects::encryption_config::EncryptedResources;
 use platform::etcd_version::EtcdVersion;
 use recovery::LocalNode;
-use recovery::compatibility::default_quota_warning;
+use recovery::backup_compatibility::default_quota_warning;
 use repository::directory::DEFAULT_ROOT;
 use repository::logbook::LogbookEvent;
 use repository::logbook::event::{RestoreEvent, truncate_problem};
 use repository::logbook::file::record_event;
 use restore::new_cluster::initial_cluster::{InitialCluster, parse_peer_urls};
-use restore::new_cluster::revision_bump::{BumpTarget, RevisionBump};
+use restore::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
 use restore::new_cluster::token::RestoreId;
 use restore::newest_source;
-use restore::options::ranking::best_recovery_option;
+use restore::recovery_options::ranking::best_recovery_option;
 use restore::{
-    ClusterIdSeed, CopyMethod, LATEST, RecoveryTarget, RestoreError, RestorePlan, RestorePoint,
-    RestoreSettings, RevisionSources, SelectSnapshotError, SelectedSnapshot, SourceCheckOptions,
-    StoppedMember, VerificationMethod, is_locked, plan_restore, point_in_time_caveats,
-    previous_verified_backup, random_restore_id, restore, write_standalone_snapshot,
+    ClusterIdSeed, CopyMethod, LATEST, ObservedRevisionSources, PointInTimeRevision,
+    RecoveryTarget, RestoreError, RestorePlan, RestoreSettings, SelectSnapshotError,
+    SelectedSnapshot, SourceCheckOptions, StoppedMemberState, VerificationMethod, is_locked,
+    plan_restore, point_in_time_caveats, previous_verified_backup, random_restore_id, restore,
+    write_standalone_snapshot,
 };
 use serde::Serialize;
 use std::ffi::OsString;
@@ -173,19 +174,19 @@ struct RestoreResult {
 
 pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     let bump = parse_bump(&args.bump).map_err(usage_error)?;
-    let moment = args.moment.point_in_time().map_err(usage_error)?;
-    let (source, point) = args.find_source(moment)?;
-    let chosen = &source.chosen;
+    let target_point = args.moment.point_in_time().map_err(usage_error)?;
+    let (source, point) = args.find_source(target_point)?;
+    let selected = &source.selected;
     if args.to_snapshot.is_some() {
-        return write_snapshot_file(&args, chosen, (moment, point), bump);
+        return write_snapshot_file(&args, selected, (target_point, point), bump);
     }
-    let (settings, advertised) = args.settings(chosen, point, bump).map_err(usage_error)?;
+    let (settings, advertised) = args.settings(selected, point, bump).map_err(usage_error)?;
     let started = Instant::now();
     let bar = TerminalProgress::new();
     let now = Timestamp::now();
-    let backup = chosen.path.clone();
-    let other = |error| suggest_previous_backup(error, &args.backup_path, &backup);
-    let plan = plan_restore(&settings, &advertised, now).map_err(other)?;
+    let backup = selected.path.clone();
+    let with_hint = |error| suggest_previous_backup(error, &args.backup_path, &backup);
+    let plan = plan_restore(&settings, &advertised, now).map_err(with_hint)?;
     for warning in plan.target.iter().flat_map(|target| &target.warnings) {
         bar.print(&output::one_line(&format!("warning: {warning}")));
     }
@@ -207,13 +208,13 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
-    let (proof, restored) = if args.plan {
+    let (verification, restored) = if args.plan {
         // A corrupt backup also breaks change log replay, so report the corruption first.
-        let proof = plan.verify_source(&bar).map_err(other)?;
+        let verification = plan.verify_source(&bar).map_err(with_hint)?;
         caveats.transpose()?;
-        (proof, None)
+        (verification, None)
     } else {
-        let restored = restore(&plan, now, &bar).map_err(other)?;
+        let restored = restore(&plan, now, &bar).map_err(with_hint)?;
         record_in_logbook(&args.backup_path, &plan);
         (restored.proof, Some(restored))
     };
@@ -234,7 +235,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
         token: plan.token.clone(),
         restore_id,
         etcd_version: plan.etcd_version.to_string(),
-        proof,
+        proof: verification,
         placed: restored.as_ref().map(|restored| restored.placed),
         owner: restored
             .as_ref()
@@ -276,12 +277,12 @@ fn split_brain_warning(backup_path: &Path, plan: &RestorePlan) -> Option<String>
 
 /// Adds the name of the previous backup to an error about a corrupt one.
 fn suggest_previous_backup(error: RestoreError, root: &Path, backup: &Path) -> anyhow::Error {
-    let is_damage = matches!(
+    let is_corrupt = matches!(
         error,
-        RestoreError::Damaged { .. } | RestoreError::DamagedBackup { .. }
+        RestoreError::Corrupt { .. } | RestoreError::CorruptBackup { .. }
     );
-    match previous_verified_backup(root, backup).filter(|_| is_damage) {
-        Some(before) => anyhow::anyhow!("{error}. Try the previous backup, {before}"),
+    match previous_verified_backup(root, backup).filter(|_| is_corrupt) {
+        Some(previous) => anyhow::anyhow!("{error}. Try the previous backup, {previous}"),
         None => error.into(),
     }
 }
@@ -307,7 +308,7 @@ fn render_result(plan: &RestorePlan, result: &RestoreResult) -> String {
              with --bump-revision auto)",
             result.revision
         ),
-        Some(BumpTarget { reason, .. }) => format!("{}: {reason}", result.revision),
+        Some(BumpedRevision { reason, .. }) => format!("{}: {reason}", result.revision),
     };
     let placed = match result.placed {
         None => format!("{} (not created: dry run)", result.data_dir),
@@ -372,32 +373,32 @@ fn render_result(plan: &RestorePlan, result: &RestoreResult) -> String {
 
 fn write_snapshot_file(
     args: &Args,
-    chosen: &SelectedSnapshot,
-    (moment, point): (Option<RecoveryTarget>, Option<RestorePoint>),
+    selected: &SelectedSnapshot,
+    (target_point, point): (Option<RecoveryTarget>, Option<PointInTimeRevision>),
     bump: RevisionBump,
 ) -> anyhow::Result<u8> {
     let Some(out) = &args.to_snapshot else {
         return Ok(exit_code::USAGE);
     };
-    if bump == RevisionBump::None && moment.is_none() && !args.newest {
+    if bump == RevisionBump::None && target_point.is_none() && !args.newest {
         return Err(usage_error(
             "--to-snapshot requires --bump-revision, --bump-to-revision, --at or \
              --at-revision; otherwise the new snapshot would be identical to the original",
         ));
     }
     let bar = TerminalProgress::new();
-    let mut source = restore::RestoreSource::open(&chosen.path)?;
+    let mut source = restore::RestoreSource::open(&selected.path)?;
     source.point = point;
     // An error is ignored here because it recurs when the snapshot is written.
     let caveats = (!args.newest).then(|| point_in_time_caveats(&source, &bar));
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
-    let (made, target) = write_standalone_snapshot(
+    let (written, target) = write_standalone_snapshot(
         &source,
         out,
         bump,
-        &args.witnesses(chosen),
+        &args.revision_sources(selected),
         args.skip_hash_check,
         Timestamp::now(),
         &bar,
@@ -408,18 +409,18 @@ fn write_snapshot_file(
     }
     // The new snapshot gets a valid SHA-256, which hides how little its source was verified.
     if matches!(
-        made.proof,
+        written.proof,
         VerificationMethod::Content | VerificationMethod::NotCompared
     ) {
-        let (source, proof) = (source.path.display(), made.proof.description());
-        output::note(&format!("warning: {source}: {proof}"));
+        let (source, verification) = (source.path.display(), written.proof.description());
+        output::note(&format!("warning: {source}: {verification}"));
     }
     let text = match args.output {
-        Format::Json => output::json(&made)?,
+        Format::Json => output::json(&written)?,
         Format::Table => format!(
             "{}\nrevision {}: {}\n",
-            made.snapshot.display(),
-            made.revision,
+            written.snapshot.display(),
+            written.revision,
             target.map_or_else(|| "no revision bump".into(), |target| target.reason)
         ),
     };
@@ -436,42 +437,44 @@ impl Args {
     /// Returns the snapshot to restore and the point in time to roll it forward to.
     fn find_source(
         &mut self,
-        moment: Option<RecoveryTarget>,
-    ) -> anyhow::Result<(ResolvedSource, Option<RestorePoint>)> {
+        target_point: Option<RecoveryTarget>,
+    ) -> anyhow::Result<(ResolvedSource, Option<PointInTimeRevision>)> {
         // Download an off-site backup to the disk that it will be restored on.
         let data_dir = self.data_dir();
-        let place = self.to_snapshot.as_ref().unwrap_or(&data_dir);
-        let beside = place.parent().filter(|dir| dir.is_dir());
-        let beside = beside.unwrap_or(Path::new(".")).to_path_buf();
+        let destination = self.to_snapshot.as_ref().unwrap_or(&data_dir);
+        let scratch_dir = destination.parent().filter(|dir| dir.is_dir());
+        let scratch_dir = scratch_dir.unwrap_or(Path::new(".")).to_path_buf();
         let Some(snapshot) = &self.snapshot else {
-            return self.find_newest(&beside);
+            return self.find_newest(&scratch_dir);
         };
         let root = &self.backup_path;
-        let (source, found) = self.source.resolve_at(snapshot, root, &beside, moment)?;
-        if let Some(latest) = &source.chosen.latest {
+        let (source, resolved) =
+            self.source
+                .resolve_at(snapshot, root, &scratch_dir, target_point)?;
+        if let Some(latest) = &source.selected.latest {
             output::note(&latest.reason);
         }
-        if let Some(found) = &found {
-            let rows = found.rows(&TimeZone::system());
+        if let Some(resolved) = &resolved {
+            let rows = resolved.rows(&TimeZone::system());
             output::note(output::table(["RECOVERY POINT", ""], rows).trim_end());
         }
-        Ok((source, found.and_then(|found| found.point)))
+        Ok((source, resolved.and_then(|resolved| resolved.point)))
     }
 
     fn find_newest(
         &mut self,
-        beside: &Path,
-    ) -> anyhow::Result<(ResolvedSource, Option<RestorePoint>)> {
+        scratch_dir: &Path,
+    ) -> anyhow::Result<(ResolvedSource, Option<PointInTimeRevision>)> {
         let root = &self.backup_path;
-        let latest = match self.source.resolve(LATEST, root, beside) {
-            Ok(latest) => Some(latest.chosen.path),
+        let latest = match self.source.resolve(LATEST, root, scratch_dir) {
+            Ok(latest) => Some(latest.selected.path),
             Err(error) if error.is::<SelectSnapshotError>() => None,
             Err(error) => return Err(error),
         };
         let wal_dir = self.replaced_wal_dir.as_deref();
         let replaced = self.replaces.as_deref().map(|data_dir| (data_dir, wal_dir));
         if let Some((path, _)) = replaced.filter(|(data_dir, _)| is_locked(data_dir)) {
-            return Err(RestoreError::EtcdRuns { path: path.into() }.into());
+            return Err(RestoreError::EtcdRunning { path: path.into() }.into());
         }
         if let Some((path, _)) = replaced.filter(|(data_dir, _)| !data_dir.is_dir()) {
             anyhow::bail!("--replaces {}: no such directory", path.display());
@@ -503,21 +506,21 @@ impl Args {
                  stopped member's data directory"
                 )
             })?;
-        let source = self.source.resolve(&newest.path, root, beside)?;
+        let source = self.source.resolve(&newest.path, root, scratch_dir)?;
         self.skip_hash_check = newest.is_database;
         // An unreadable data directory cannot inform the revision bump. The table above has already
         // reported the problem.
         if replaced
-            .is_some_and(|(data_dir, wal_dir)| StoppedMember::read(data_dir, wal_dir).is_err())
+            .is_some_and(|(data_dir, wal_dir)| StoppedMemberState::read(data_dir, wal_dir).is_err())
         {
             (self.replaces, self.replaced_wal_dir) = (None, None);
         }
         Ok((source, newest.point))
     }
 
-    fn witnesses(&self, chosen: &SelectedSnapshot) -> RevisionSources {
-        RevisionSources {
-            repositories: chosen.repositories.clone(),
+    fn revision_sources(&self, selected: &SelectedSnapshot) -> ObservedRevisionSources {
+        ObservedRevisionSources {
+            repositories: selected.repositories.clone(),
             data_dir: self.replaces.clone(),
             wal_dir: self.replaced_wal_dir.clone(),
             known: Vec::new(),
@@ -527,8 +530,8 @@ impl Args {
     /// Returns the restore settings and the member's advertised peer URLs.
     fn settings(
         &self,
-        chosen: &SelectedSnapshot,
-        point: Option<RestorePoint>,
+        selected: &SelectedSnapshot,
+        point: Option<PointInTimeRevision>,
         bump: RevisionBump,
     ) -> Result<(RestoreSettings, Vec<String>), String> {
         let text = |problem: &dyn ToString| problem.to_string();
@@ -556,7 +559,7 @@ impl Args {
             },
         };
         let settings = RestoreSettings {
-            source: chosen.path.clone(),
+            source: selected.path.clone(),
             point,
             data_dir: self.data_dir(),
             wal_dir: self.wal_dir.clone(),
@@ -571,7 +574,7 @@ impl Args {
             etcd_version,
             skip_hash_check: self.skip_hash_check,
             allow_corrupt_alarm: self.allow_corrupt_alarm,
-            witnesses: self.witnesses(chosen),
+            revision_sources: self.revision_sources(selected),
         };
         Ok((settings, advertised))
     }

@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat runbook` and `kubectl lifeboat runbook`.
 
-use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::runtime::runtime;
+use crate::cli::async_runtime::runtime;
+use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::{exit_code, output};
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;
@@ -44,7 +44,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     runtime()?.block_on(async {
         let (config, client) = args.cluster.config_and_client().await?;
         let reading = tokio::time::timeout(API_TIMEOUT, read_runbook_inputs(&client)).await;
-        let facts = reading
+        let inputs = reading
             .ok()
             .context(
                 "the API server is not responding; run `etcd-lifeboat cluster-restore` on a \
@@ -57,22 +57,22 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 )
             })?;
         ensure!(
-            !facts.nodes.is_empty(),
+            !inputs.nodes.is_empty(),
             "cannot generate a runbook: no node has the control-plane, master or etcd role \
              label, so etcd appears to run outside this cluster"
         );
         let server = config.cluster_url.to_string();
-        let text = render_markdown(&facts, server.trim_end_matches('/'), now);
+        let text = render_markdown(&inputs, server.trim_end_matches('/'), now);
         output::print(&match args.output {
             Format::Markdown => text,
             Format::Html => render_html(&text),
         });
-        let remembering = tokio::time::timeout(API_TIMEOUT, record_generated(&client, &facts, now));
-        let remembered = remembering
+        let recording = tokio::time::timeout(API_TIMEOUT, record_generated(&client, &inputs, now));
+        let recorded = recording
             .await
             .map(|written| written.map_err(|error| error.to_string()))
             .unwrap_or_else(|_| Err("the API server is not responding".into()));
-        if let Err(problem) = remembered {
+        if let Err(problem) = recorded {
             output::error(&format!(
                 "the runbook was generated, but its metadata could not be saved in the cluster: \
                  {problem}. `kubectl lifeboat status` will not be able to detect when the \
@@ -103,7 +103,7 @@ mod tests {
             namespace: "etcd-lifeboat".into(),
             nodes: (1..=3).map(node).collect(),
             volumes: Vec::new(),
-            copies: vec!["s3://backups/etcd".into()],
+            destinations: vec!["s3://backups/etcd".into()],
             image: Some("registry.example/etcd-lifeboat:0.1.0".into()),
         }
     }

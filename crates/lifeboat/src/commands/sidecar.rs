@@ -4,7 +4,7 @@ use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use anyhow::Context;
 use disk::regular_file::read_small;
-use operator::install::sidecar::{kubeadm_patch, with_sidecar};
+use operator::install::etcd_sidecar::{kubeadm_patch, with_sidecar};
 use serde_json::Value;
 use std::path::PathBuf;
 

@@ -1,11 +1,11 @@
 //! Implements `etcd-lifeboat sidecar-credential`.
 
-use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::runtime::runtime;
+use crate::cli::async_runtime::runtime;
+use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::{exit_code, output};
-use cluster_client::names::default_namespace;
+use cluster_client::object_names::default_namespace;
 use repository::directory::DEFAULT_ROOT;
-use server::NodeCredential;
+use server::SidecarApiCredential;
 use std::path::PathBuf;
 
 /// Create the credential for the backup server sidecar on this node
@@ -37,7 +37,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let credential = runtime.block_on(async {
         let (config, client) = args.cluster.config_and_client().await?;
         let namespace = default_namespace(false);
-        anyhow::Ok(NodeCredential::create(&config, &client, namespace, &args.node_name).await?)
+        anyhow::Ok(
+            SidecarApiCredential::create(&config, &client, namespace, &args.node_name).await?,
+        )
     })?;
     // The backup server connects directly, even if this command used a proxy.
     if let Err(problem) = runtime.block_on(credential.check_connection()) {

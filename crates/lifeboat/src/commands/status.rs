@@ -1,15 +1,15 @@
 //! Implements `etcd-lifeboat status`, `kubectl lifeboat status` and `kubectl lifeboat list`.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
-use crate::cli::flags::cluster::ClusterArgs;
+use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output::{self, Format};
-use crate::cli::runtime::runtime;
 use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
+use cluster_client::status::etcd_write_check;
 use cluster_client::status::overview::{self, ClusterOverview, NodeOverview};
-use cluster_client::status::runbook::{self, RunbookStatus};
-use cluster_client::status::write_check;
+use cluster_client::status::runbook::{self, RunbookFreshness};
 use jiff::Timestamp;
 use kube::Client;
 use serde::Serialize;
@@ -41,7 +41,7 @@ struct StatusOutput<'s> {
     #[serde(flatten)]
     overview: &'s ClusterOverview,
     #[serde(skip_serializing_if = "Option::is_none")]
-    runbook: Option<&'s RunbookStatus>,
+    runbook: Option<&'s RunbookFreshness>,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
@@ -52,7 +52,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let reading = tokio::time::timeout(API_TIMEOUT, runbook::read_status(&client));
             Ok(reading.await.ok().flatten())
         };
-        let writes = async { Ok(write_check::observe(&client).await) };
+        let writes = async { Ok(etcd_write_check::observe(&client).await) };
         let (overview, runbook, writes) =
             futures::try_join!(read_overview(&client, now), runbook, writes)?;
         anyhow::Ok((overview.with_writes(writes), runbook))
@@ -133,7 +133,7 @@ async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Cluste
 }
 
 /// Reports whether the last generated runbook is still up to date.
-fn describe_runbook(runbook: Option<&RunbookStatus>, now: Timestamp) -> String {
+fn describe_runbook(runbook: Option<&RunbookFreshness>, now: Timestamp) -> String {
     let Some(runbook) = runbook else {
         return String::new();
     };
@@ -184,11 +184,11 @@ fn table(overview: &ClusterOverview, now: Timestamp) -> String {
 
 fn describe_previous_clusters(overview: &ClusterOverview) -> String {
     let lines = overview.nodes.iter().flat_map(|node| {
-        let former = node.former_clusters.iter();
-        former.map(|former| {
+        let previous = node.former_clusters.iter();
+        previous.map(|previous| {
             format!(
                 "{}: {} is the last backup taken before etcd was reset or restored ({})",
-                node.node, former.newest_backup, former.description
+                node.node, previous.newest_backup, previous.description
             )
         })
     });

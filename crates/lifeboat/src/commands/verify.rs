@@ -1,11 +1,11 @@
 //! Implements `etcd-lifeboat verify`.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
-use crate::cli::flags::connection::ConnectionArgs;
+use crate::cli::flags::etcd_connection::ConnectionArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
-use crate::cli::runtime::runtime;
 use crate::cli::verify_report::format_report;
 use clap::ValueEnum;
 use etcd_client::ConnectionConfig;
@@ -72,7 +72,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let source = args.find_source()?;
     let path = source
         .as_ref()
-        .map_or(&args.path, |source| &source.chosen.path);
+        .map_or(&args.path, |source| &source.selected.path);
     let bar = TerminalProgress::new();
     let report = match against {
         None => verify(path, &options, &bar),
@@ -101,7 +101,7 @@ impl Args {
         let source = self
             .source
             .resolve(name, &self.backup_path, Path::new("."))?;
-        if let Some(latest) = &source.chosen.latest {
+        if let Some(latest) = &source.selected.latest {
             output::note(&latest.reason);
         }
         Ok(Some(source))

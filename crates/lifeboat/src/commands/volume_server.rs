@@ -1,15 +1,15 @@
 //! Implements `etcd-lifeboat volume-server`, which runs in the pod that mounts a node's volume.
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
-use crate::cli::runtime::runtime;
 use anyhow::Context;
-use backup::stop::Stop;
+use backup::stop_signal::StopSignal;
 use host::sandbox;
 use repository::directory::DEFAULT_ROOT;
-use server::volume_server::{VolumeServerOptions, VolumeServerOutcome};
+use server::volume_copy_server::{VolumeServerOptions, VolumeServerOutcome};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -81,11 +81,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let runtime = runtime()?;
     let code = runtime.block_on(async {
-        let stop = Stop::on_signals().context("cannot install signal handlers")?;
-        Ok(match server::volume_server::run(&options, stop).await? {
-            VolumeServerOutcome::Done => exit_code::SUCCESS,
-            VolumeServerOutcome::CopyFailed => exit_code::FAILURE,
-        })
+        let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
+        Ok(
+            match server::volume_copy_server::run(&options, stop).await? {
+                VolumeServerOutcome::Done => exit_code::SUCCESS,
+                VolumeServerOutcome::CopyFailed => exit_code::FAILURE,
+            },
+        )
     });
     // A copy that is blocked on a hung disk must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_millis(200));

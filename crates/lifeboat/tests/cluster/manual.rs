@@ -64,7 +64,7 @@ fn each_command_in_the_pages_works_as_it_is_written() {
     };
     let run_all = |name: &str, place: &str| {
         for block in blocks(&page(name)) {
-            if block.place == place {
+            if block.tag == place {
                 works(&block.commands, &shell.run(&block.commands));
             }
         }
@@ -82,7 +82,7 @@ fn each_command_in_the_pages_works_as_it_is_written() {
     cluster.apply("{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: etcd-backups, namespace: etcd-lifeboat}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}");
     for name in PAGES.into_iter().filter(|name| *name != UNINSTALL) {
         for block in blocks(&page(name)) {
-            let on_a_node = match block.place.as_str() {
+            let on_a_node = match block.tag.as_str() {
                 "" if block.commands == first.commands => continue,
                 "" => false,
                 "on-a-node" => true,

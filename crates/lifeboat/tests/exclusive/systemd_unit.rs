@@ -238,7 +238,7 @@ fn unit_takes_verified_backups_on_a_k0s_controller() {
         return;
     };
     let Some(network) = PrivateNetwork::create().map(Arc::new) else {
-        return skip("no network of its own can be made here: run as root");
+        return skip("cannot create a network namespace: run as root");
     };
     let programs = TempDir::new().unwrap();
     let own = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));

@@ -26,7 +26,7 @@ use test_support::real_nodes::{
 use test_support::requirement::skip;
 
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes several minutes"]
 fn three_nodes_keep_verified_backups_through_changes_and_faults() {
     let Some(mut nodes) = KubeadmFixture::start(3, NodeFilesystem::Ext4) else {
         return;
@@ -231,7 +231,7 @@ fn three_nodes_keep_verified_backups_through_changes_and_faults() {
 }
 
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes several minutes"]
 fn backups_continue_after_node_service_faults() {
     let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;
@@ -336,7 +336,7 @@ fn backups_continue_after_node_service_faults() {
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour, and needs the older versions: `cargo xtask kubernetes --all`"]
+#[ignore = "takes 15 minutes and requires the older versions: `cargo xtask kubernetes --all`"]
 fn kubeadm_upgrades_the_cluster_while_backups_go_on() {
     let mut versions: Vec<_> = VERSIONS.into_iter().collect();
     versions.sort();
@@ -408,7 +408,7 @@ fn kubeadm_upgrades_the_cluster_while_backups_go_on() {
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour"]
+#[ignore = "takes 15 minutes"]
 fn while_a_kubelet_is_away_for_ten_minutes_backups_go_on_and_are_known() {
     let Some(mut nodes) = KubeadmFixture::start(2, NodeFilesystem::Ext4) else {
         return;
@@ -444,7 +444,7 @@ fn while_a_kubelet_is_away_for_ten_minutes_backups_go_on_and_are_known() {
 }
 
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes several minutes"]
 fn node_under_pressure_evicts_other_pods_before_the_backup_server() {
     let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::XfsWithReflinks) else {
         return;
@@ -533,7 +533,7 @@ fn node_under_pressure_evicts_other_pods_before_the_backup_server() {
 }
 
 #[test]
-#[ignore = "no test, but what the next one kills"]
+#[ignore = "helper process that the next test starts and kills"]
 fn holds_a_node_until_it_is_killed() {
     let options = KubeadmOptions {
         kit: NodeKit::require().unwrap(),
@@ -545,7 +545,7 @@ fn holds_a_node_until_it_is_killed() {
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn a_killed_cluster_leaves_no_process_no_disk_and_no_cgroup() {
     if NodeKit::require().is_none() {
         return;

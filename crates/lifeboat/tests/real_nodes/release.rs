@@ -109,7 +109,7 @@ impl<'n> AirGappedSite<'n> {
 }
 
 #[test]
-#[ignore = "takes some minutes, and needs the files that `cargo xtask release` makes"]
+#[ignore = "takes several minutes and requires the artifacts from `cargo xtask release`"]
 fn a_release_is_installed_from_the_registry_of_a_site_without_internet() {
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(
         || PathBuf::from(REPOSITORY).join("target"),

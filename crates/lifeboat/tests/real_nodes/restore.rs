@@ -308,7 +308,7 @@ fn single_node_recovers_from_data_loss_with_its_newest_backup() {
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn cluster_recovers_from_one_backup_and_its_nodes_rejoin() {
     let Some(mut nodes) = KubeadmFixture::start(3, NodeFilesystem::Ext4) else {
         return;
@@ -518,7 +518,7 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
 }
 
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes several minutes"]
 fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;

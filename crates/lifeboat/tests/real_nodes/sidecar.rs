@@ -132,7 +132,7 @@ fn add_sidecar(nodes: &KubeadmFixture) {
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn etcd_and_the_api_server_survive_sidecar_faults() {
     let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;

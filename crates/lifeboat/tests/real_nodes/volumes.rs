@@ -158,7 +158,7 @@ fn run_as_cluster_user(nodes: &KubeadmFixture, commands: &str) -> String {
 }
 
 #[test]
-#[ignore = "takes five minutes: the same is tried without real nodes"]
+#[ignore = "takes five minutes; also covered by a test without real nodes"]
 fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
     let Some(mut nodes) = KubeadmFixture::start(2, NodeFilesystem::Ext4) else {
         return;
@@ -344,7 +344,7 @@ spec:
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn the_test_plan_of_the_proposal() {
     let Some(nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;

@@ -13,10 +13,10 @@ pub(crate) fn page(name: &str) -> String {
     std::fs::read_to_string(format!("{REPOSITORY}/docs/{name}.md")).unwrap()
 }
 
-/// A fenced shell block. `place` is the text after `sh` on its opening line.
+/// A fenced shell block. `tag` is the text after `sh` on its opening line.
 #[derive(Debug)]
 pub(crate) struct Block {
-    pub(crate) place: String,
+    pub(crate) tag: String,
     pub(crate) commands: String,
 }
 
@@ -34,9 +34,9 @@ pub(crate) fn blocks(text: &str) -> Vec<Block> {
             .map(|line| line.strip_prefix(indent).unwrap_or(line))
             .take_while(|line| *line != "```")
             .collect();
-        if let Some(place) = info.strip_prefix("sh") {
+        if let Some(tag) = info.strip_prefix("sh") {
             blocks.push(Block {
-                place: place.trim().into(),
+                tag: tag.trim().into(),
                 commands: body.join("\n"),
             });
         }

@@ -1,9 +1,9 @@
 //! Applies a restore plan. Failed objects are retried at the end, once their dependencies exist.
 
-use super::api::{DynamicClient, FIELD_MANAGER};
-use super::event::{ObjectChangeKind, ObjectRestoreEvent, RestoreEventSink};
+use super::dynamic_client::{DynamicClient, FIELD_MANAGER};
+use super::event::{AppliedChangeKind, ObjectRestoreEvent, RestoreEventSink};
 use super::undo_file::{UndoFileHeader, UndoFileWriter, cluster_id};
-use super::write::{MAX_ATTEMPTS, WrittenObject, create, http_status, overwrite};
+use super::write_object::{MAX_ATTEMPTS, WrittenObject, create, http_status, overwrite};
 use crate::plan::{
     ObjectAction, ObjectId, ObjectRestorePlan, OverwritePolicy, PlanItem, UndoRecord, array_items,
     merge_old_managers, service_account_patch,
@@ -70,7 +70,7 @@ async fn patch_object(
 
 async fn overwrite_item(
     api: &mut DynamicClient,
-    overwriting: &OverwritePolicy,
+    policy: &OverwritePolicy,
     item: &PlanItem,
 ) -> Result<WrittenObject, kube::Error> {
     let mut tries = 0;
@@ -79,7 +79,7 @@ async fn overwrite_item(
             return create_item(api, item).await;
         };
         tries += 1;
-        match overwrite(api, overwriting, item, &live, false).await {
+        match overwrite(api, policy, item, &live, false).await {
             Err(error) if http_status(&error) == 409 && tries < MAX_ATTEMPTS => {}
             written => return written.map(|(written, _)| written),
         }
@@ -88,16 +88,16 @@ async fn overwrite_item(
 
 async fn write_item(
     api: &mut DynamicClient,
-    overwriting: &OverwritePolicy,
+    policy: &OverwritePolicy,
     item: &PlanItem,
 ) -> Result<Option<WrittenObject>, kube::Error> {
     match &item.action {
-        ObjectAction::LeaveOut(_) => Ok(None),
+        ObjectAction::Skip(_) => Ok(None),
         ObjectAction::Create => create_item(api, item).await.map(Some),
         ObjectAction::Patch(patch) => patch_object(api, &object_or_stub(item), patch)
             .await
             .map(Some),
-        ObjectAction::Overwrite => overwrite_item(api, overwriting, item).await.map(Some),
+        ObjectAction::Overwrite => overwrite_item(api, policy, item).await.map(Some),
     }
 }
 
@@ -132,37 +132,37 @@ pub async fn apply(
     let mut undo_file = UndoFileWriter::begin(header, sink);
     let items = &plan.items;
     let mut outcome = ApplyOutcome::default();
-    let mut made: BTreeMap<ObjectId, Value> = BTreeMap::new();
+    let mut created_objects: BTreeMap<ObjectId, Value> = BTreeMap::new();
     let mut failed = Vec::new();
     let mut attempt = async |item: &PlanItem| {
-        let policy = &plan.overwriting;
+        let policy = &plan.overwrite_policy;
         apply_item(
             api,
             policy,
             item,
             &mut outcome,
-            &mut made,
+            &mut created_objects,
             &mut undo_file,
             sink,
         )
         .await
     };
-    let mut again = Vec::new();
+    let mut retries = Vec::new();
     for item in items {
         if let Err(error) = attempt(item).await {
-            again.push((item, error));
+            retries.push((item, error));
         }
     }
-    for (item, first) in again {
+    for (item, first_error) in retries {
         if attempt(item).await.is_err() {
             // The first error is more likely to be the root cause.
-            failed.push((item.id.clone(), api_error_message(&first)));
+            failed.push((item.id.clone(), api_error_message(&first_error)));
         }
     }
     outcome.failed = failed;
     for item in items {
-        if let Some(object) = made.get(&item.id).cloned() {
-            match restore_deferred_fields(api, item, &object, &made).await {
+        if let Some(object) = created_objects.get(&item.id).cloned() {
+            match restore_deferred_fields(api, item, &object, &created_objects).await {
                 Ok(Some(newest)) => undo_file.add(UndoRecord::new(None, &newest)),
                 Ok(None) => {}
                 Err(error) => {
@@ -184,19 +184,19 @@ pub async fn apply(
 
 async fn apply_item(
     api: &mut DynamicClient,
-    overwriting: &OverwritePolicy,
+    policy: &OverwritePolicy,
     item: &PlanItem,
     outcome: &mut ApplyOutcome,
-    made: &mut BTreeMap<ObjectId, Value>,
+    created_objects: &mut BTreeMap<ObjectId, Value>,
     undo_file: &mut UndoFileWriter<'_>,
     sink: RestoreEventSink<'_>,
 ) -> Result<(), kube::Error> {
-    let written = match write_item(api, overwriting, item).await {
+    let written = match write_item(api, policy, item).await {
         Ok(Some(written)) => written,
         Ok(None) => return Ok(()),
         Err(error) => {
-            let is_answer = matches!(error, kube::Error::Api(_));
-            if !is_answer {
+            let is_api_error = matches!(error, kube::Error::Api(_));
+            if !is_api_error {
                 undo_file.add(UndoRecord::unconfirmed(&object_or_stub(item)));
             }
             return Err(error);
@@ -206,11 +206,11 @@ async fn apply_item(
     let change = match item.action {
         ObjectAction::Create => {
             outcome.created += 1;
-            ObjectChangeKind::Created
+            AppliedChangeKind::Created
         }
         _ => {
             outcome.changed += 1;
-            ObjectChangeKind::Updated
+            AppliedChangeKind::Updated
         }
     };
     sink(ObjectRestoreEvent::Changed(change, &item.id));
@@ -221,7 +221,7 @@ async fn apply_item(
         wait_for_crd(api, &item.object).await;
     }
     if written.before.is_none() {
-        made.insert(item.id.clone(), written.object);
+        created_objects.insert(item.id.clone(), written.object);
     }
     Ok(())
 }
@@ -232,30 +232,30 @@ async fn restore_deferred_fields(
     api: &mut DynamicClient,
     item: &PlanItem,
     object: &Value,
-    made: &BTreeMap<ObjectId, Value>,
+    created_objects: &BTreeMap<ObjectId, Value>,
 ) -> Result<Option<Value>, kube::Error> {
     let mut owners = Vec::new();
     for reference in &item.owners {
-        if let Some(uid) = find_owner_uid(api, item, reference, made).await? {
+        if let Some(uid) = find_owner_uid(api, item, reference, created_objects).await? {
             let mut reference = reference.clone();
-            if let Some(known) = reference.get_mut("uid") {
-                *known = uid;
+            if let Some(old_uid) = reference.get_mut("uid") {
+                *old_uid = uid;
             }
             owners.push(reference);
         }
     }
-    let done = restore_metadata(api, item, object, owners).await;
-    let done = match (done, &item.status) {
+    let result = restore_metadata(api, item, object, owners).await;
+    let result = match (result, &item.status) {
         (Ok(newest), Some(status)) => {
             let set = api.set_status(object, status).await;
             set.map(|object| newest.map(|_| object))
         }
-        (done, _) => done,
+        (result, _) => result,
     };
-    match done {
+    match result {
         // A controller has already deleted it, which is normal for some objects.
         Err(error) if http_status(&error) == 404 => Ok(None),
-        done => done,
+        result => result,
     }
 }
 
@@ -306,11 +306,11 @@ async fn find_owner_uid(
     api: &mut DynamicClient,
     item: &PlanItem,
     reference: &Value,
-    made: &BTreeMap<ObjectId, Value>,
+    created_objects: &BTreeMap<ObjectId, Value>,
 ) -> Result<Option<Value>, kube::Error> {
     for id in item.id.owner_candidates(reference) {
-        let live = match made.get(&id) {
-            Some(made) => Some(made.clone()),
+        let live = match created_objects.get(&id) {
+            Some(created_objects) => Some(created_objects.clone()),
             None => {
                 let field = |name: &str| reference.get(name).cloned().unwrap_or_default();
                 let mut metadata = json!({"name": id.name});

@@ -1,6 +1,6 @@
 //! Defines the errors that stop a restore or an undo.
 
-use super::history::HistoryError;
+use super::history_source::ObjectHistoryError;
 use cluster_client::api_error_message;
 use jiff::Timestamp;
 use std::io;
@@ -21,7 +21,7 @@ pub enum ObjectRestoreError {
     #[error("cannot determine which volumes are about to be deleted: {}", api_error_message(.0))]
     FindVolumes(Box<kube::Error>),
     #[error(transparent)]
-    History(#[from] HistoryError),
+    History(#[from] ObjectHistoryError),
     #[error(transparent)]
     UndoFile(#[from] UndoFileError),
 }

@@ -5,14 +5,14 @@ use crate::plan::ObjectId;
 use cluster_client::api_error_message;
 use std::fmt;
 use std::path::Path;
-use text::causes::with_causes;
+use text::error_chain::with_causes;
 use text::escape::one_line;
 use text::shell::ShellCommand;
 
 pub type RestoreEventSink<'s> = &'s dyn Fn(ObjectRestoreEvent<'_>);
 
 #[derive(Debug, Clone, Copy)]
-pub enum ObjectChangeKind {
+pub enum AppliedChangeKind {
     Created,
     Updated,
     Reverted,
@@ -22,7 +22,7 @@ pub enum ObjectChangeKind {
 /// Progress, or a problem that does not stop the work.
 #[derive(Clone, Copy)]
 pub enum ObjectRestoreEvent<'e> {
-    Changed(ObjectChangeKind, &'e ObjectId),
+    Changed(AppliedChangeKind, &'e ObjectId),
     /// An object was written, but differs from the plan as described.
     Adjusted(&'e ObjectId, &'e str),
     /// A volume is about to be deleted, and `command` would retain it.
@@ -57,12 +57,18 @@ pub enum ObjectRestoreEvent<'e> {
 impl fmt::Display for ObjectRestoreEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            ObjectRestoreEvent::Changed(ObjectChangeKind::Created, id) => write!(f, "created {id}"),
-            ObjectRestoreEvent::Changed(ObjectChangeKind::Updated, id) => write!(f, "updated {id}"),
-            ObjectRestoreEvent::Changed(ObjectChangeKind::Reverted, id) => {
+            ObjectRestoreEvent::Changed(AppliedChangeKind::Created, id) => {
+                write!(f, "created {id}")
+            }
+            ObjectRestoreEvent::Changed(AppliedChangeKind::Updated, id) => {
+                write!(f, "updated {id}")
+            }
+            ObjectRestoreEvent::Changed(AppliedChangeKind::Reverted, id) => {
                 write!(f, "reverted {id}")
             }
-            ObjectRestoreEvent::Changed(ObjectChangeKind::Deleted, id) => write!(f, "deleted {id}"),
+            ObjectRestoreEvent::Changed(AppliedChangeKind::Deleted, id) => {
+                write!(f, "deleted {id}")
+            }
             ObjectRestoreEvent::Adjusted(id, note) => write!(f, "{id}: {note}"),
             ObjectRestoreEvent::VolumeAtRisk { name, command } => write!(
                 f,

@@ -1,38 +1,38 @@
 //! Restores objects through the API server, with the user's permissions.
 //!
-//! [`plan_restore`] computes and validates a plan, and [`apply()`] carries it out and writes an
-//! undo file. [`plan_undo`] and [`undo()`] revert it. The caller supplies the [`ObjectHistory`] and
-//! receives each [`ObjectRestoreEvent`].
+//! [`plan_restore()`] computes and validates a plan, and [`apply()`] carries it out and writes an
+//! undo file. [`plan_undo`] and [`undo()`] revert it. The caller supplies the
+//! [`ObjectHistorySource`] and receives each [`ObjectRestoreEvent`].
 
-mod api;
+mod add_related_objects;
 mod apply;
-mod changes;
+mod dry_run;
+mod dynamic_client;
 mod error;
 mod event;
-mod history;
-mod live;
-mod manifests;
-mod prepare;
-mod related;
+mod export_manifests;
+mod field_changes;
+mod history_source;
+mod live_objects;
+mod plan_restore;
+mod plan_warnings;
 mod retain_volumes;
 mod undo;
 mod undo_file;
-mod validate;
-mod warnings;
-mod write;
+mod write_object;
 
-pub use api::DynamicClient;
+pub use add_related_objects::add_custom_resource_data;
 pub use apply::{ApplyOutcome, apply};
-pub use changes::ObjectChanges;
+pub use dynamic_client::DynamicClient;
 pub use error::{ObjectRestoreError, UndoFileError};
-pub use event::{ObjectChangeKind, ObjectRestoreEvent, RestoreEventSink};
-pub use history::{
-    HistoryError, ObjectHistory, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
+pub use event::{AppliedChangeKind, ObjectRestoreEvent, RestoreEventSink};
+pub use export_manifests::{ExportedManifest, export_manifests};
+pub use field_changes::ObjectFieldChanges;
+pub use history_source::{
+    ObjectHistoryError, ObjectHistorySource, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
 };
-pub use live::{argo_applications, counted_kind, has_namespace};
-pub use manifests::{ExportedManifest, export_manifests};
-pub use prepare::{PlanOptions, ValidatedRestorePlan, plan_restore};
-pub use related::add_custom_resource_data;
+pub use live_objects::{argo_applications, counted_kind, has_namespace};
+pub use plan_restore::{RestorePlanRequest, ValidatedRestorePlan, plan_restore};
+pub use plan_warnings::{RestorePlanWarning, check_earlier_deletion, check_etcd_capacity};
 pub use retain_volumes::retain_namespace_volumes;
 pub use undo::{UndoOutcome, UndoPlan, find_irreversible, plan_undo, undo};
-pub use warnings::{RestorePlanWarning, check_earlier_deletion, check_etcd_capacity};

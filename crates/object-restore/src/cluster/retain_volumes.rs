@@ -1,9 +1,9 @@
 //! Retains the volumes of a namespace that is still terminating, before their disks are deleted.
 
-use super::api::DynamicClient;
+use super::dynamic_client::DynamicClient;
 use super::error::ObjectRestoreError;
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
-use super::live::namespace_stub;
+use super::live_objects::namespace_stub;
 use crate::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, build_restore_plan};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,12 +16,12 @@ async fn volumes_at_risk(
     api: &mut DynamicClient,
     past: &[Value],
 ) -> Result<Vec<(Value, Value)>, kube::Error> {
-    let is = |object: &Value, kind: &str| ObjectId::from_object(object).is("", kind);
-    let claims = past.iter().filter(|object| is(object, CLAIM_KIND));
+    let is_kind = |object: &Value, kind: &str| ObjectId::from_object(object).is("", kind);
+    let claims = past.iter().filter(|object| is_kind(object, CLAIM_KIND));
     let namespaces: BTreeSet<_> = claims
         .map(|claim| ObjectId::from_object(claim).namespace)
         .collect();
-    let mut ending = BTreeSet::new();
+    let mut terminating = BTreeSet::new();
     let mut live = BTreeMap::new();
     for name in namespaces {
         let namespace = api.get(&namespace_stub(&name)).await?.unwrap_or_default();
@@ -35,9 +35,9 @@ async fn volumes_at_risk(
             }
             live.insert(ObjectId::from_object(&claim), claim);
         }
-        ending.insert(name);
+        terminating.insert(name);
     }
-    if ending.is_empty() {
+    if terminating.is_empty() {
         return Ok(Vec::new());
     }
     let volumes = api.list("/api/v1/persistentvolumes", "v1", "PersistentVolume");
@@ -45,8 +45,9 @@ async fn volumes_at_risk(
         live.insert(ObjectId::from_object(&volume), volume);
     }
     let past = past.iter().filter(|object| {
-        is(object, "PersistentVolume")
-            || (is(object, CLAIM_KIND) && ending.contains(&ObjectId::from_object(object).namespace))
+        is_kind(object, "PersistentVolume")
+            || (is_kind(object, CLAIM_KIND)
+                && terminating.contains(&ObjectId::from_object(object).namespace))
     });
     let plan = build_restore_plan(
         past.cloned().collect(),

@@ -1,12 +1,12 @@
 //! Plans and carries out the undo of a restore, reverting only what its undo file records.
 
-use super::api::{DynamicClient, WriteMode};
-use super::changes::ObjectChanges;
+use super::dynamic_client::{DynamicClient, WriteMode};
 use super::error::ObjectRestoreError;
-use super::event::{ObjectChangeKind, ObjectRestoreEvent, RestoreEventSink};
-use super::history::{ObjectHistory, PointInTime};
+use super::event::{AppliedChangeKind, ObjectRestoreEvent, RestoreEventSink};
+use super::field_changes::ObjectFieldChanges;
+use super::history_source::{ObjectHistorySource, PointInTime};
 use super::undo_file::{self, UndoProgress, cluster_id};
-use super::write::{MAX_ATTEMPTS, WrittenObject, http_status, restore_field_ownership};
+use super::write_object::{MAX_ATTEMPTS, WrittenObject, http_status, restore_field_ownership};
 use crate::plan::{
     ObjectAction, ObjectId, ObjectRestorePlan, UndoRecord, array_items, required_objects,
     undo_change,
@@ -22,7 +22,7 @@ const REPLICAS_UNCHANGED: &str = "replica count left unchanged; adjust it with k
 
 /// An object that the restore modified, with its states before and after.
 struct PendingRevert {
-    done: UndoRecord,
+    record: UndoRecord,
     before: Value,
     after: Value,
 }
@@ -33,9 +33,9 @@ pub struct UndoPlan {
     /// The objects that the restore created, in reverse order so that dependents are deleted first.
     pub delete: Vec<UndoRecord>,
     /// The fields that are reverted in each object.
-    pub changes: Vec<ObjectChanges>,
+    pub changes: Vec<ObjectFieldChanges>,
     /// The objects that are left in place, each with the reason.
-    pub stays: Vec<(ObjectId, String)>,
+    pub kept: Vec<(ObjectId, String)>,
     /// The objects that cannot be undone, each with the reason.
     pub refused: Vec<(ObjectId, String)>,
     change: Vec<PendingRevert>,
@@ -55,36 +55,36 @@ pub struct UndoOutcome {
     pub reverted: usize,
     /// The objects that were not undone, each with the reason.
     pub failed: Vec<(ObjectId, String)>,
-    undoing: UndoProgress,
+    progress: UndoProgress,
 }
 
 impl UndoOutcome {
     /// Marks the undo file as undone, unless some objects failed.
     pub fn finish(self) -> Result<(), ObjectRestoreError> {
         if self.failed.is_empty() {
-            self.undoing.finish()?;
+            self.progress.finish()?;
         }
         Ok(())
     }
 }
 
 /// Merges the records of each object into one that spans the entire restore.
-fn merge_records(all: Vec<UndoRecord>) -> Vec<UndoRecord> {
-    let mut joined: Vec<UndoRecord> = Vec::new();
-    let mut places: BTreeMap<ObjectId, usize> = BTreeMap::new();
-    for mut done in all {
-        let place = *places.entry(done.id()).or_insert(joined.len());
-        match joined.get_mut(place) {
-            None => joined.push(done),
-            Some(known) => {
-                if known.after.is_some() {
-                    done.before = known.before;
+fn merge_records(records: Vec<UndoRecord>) -> Vec<UndoRecord> {
+    let mut merged: Vec<UndoRecord> = Vec::new();
+    let mut indexes: BTreeMap<ObjectId, usize> = BTreeMap::new();
+    for mut record in records {
+        let index = *indexes.entry(record.id()).or_insert(merged.len());
+        match merged.get_mut(index) {
+            None => merged.push(record),
+            Some(earlier) => {
+                if earlier.after.is_some() {
+                    record.before = earlier.before;
                 }
-                *known = done;
+                *earlier = record;
             }
         }
     }
-    joined
+    merged
 }
 
 /// Returns the UIDs of all direct and indirect owners of PVCs. Deleting one would cascade to a PVC.
@@ -92,13 +92,13 @@ async fn owners_of_claims(
     api: &mut DynamicClient,
     namespaces: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, kube::Error> {
-    let mut waiting = Vec::new();
+    let mut pending = Vec::new();
     for namespace in namespaces {
         let claims = api.list_in_namespace(namespace, "v1", "PersistentVolumeClaim");
-        waiting.extend(claims.await?);
+        pending.extend(claims.await?);
     }
     let mut owners = BTreeSet::new();
-    while let Some(object) = waiting.pop() {
+    while let Some(object) = pending.pop() {
         let namespace = object.pointer("/metadata/namespace").cloned();
         for reference in array_items(&object, "/metadata/ownerReferences") {
             // A PVC that a pod owns holds only ephemeral data.
@@ -111,7 +111,7 @@ async fn owners_of_claims(
                     "apiVersion": reference["apiVersion"], "kind": reference["kind"],
                     "metadata": {"name": reference["name"], "namespace": namespace},
                 });
-                waiting.extend(api.get(&owner).await?);
+                pending.extend(api.get(&owner).await?);
             }
         }
     }
@@ -155,94 +155,95 @@ async fn used_by_others(
 
 /// Decides whether to delete, revert or keep each restored object.
 async fn classify(
-    history: &impl ObjectHistory,
+    history: &impl ObjectHistorySource,
     api: &mut DynamicClient,
-    done: Vec<UndoRecord>,
+    records: Vec<UndoRecord>,
     sink: RestoreEventSink<'_>,
 ) -> Result<UndoPlan, ObjectRestoreError> {
     let mut plan = UndoPlan::default();
     let mut live = BTreeMap::new();
-    for one in &done {
-        let found = api.get(&one.object).await;
+    for record in &records {
+        let found = api.get(&record.object).await;
         if let Some(found) = found.map_err(ObjectRestoreError::read_live)? {
-            live.insert(one.id(), found);
+            live.insert(record.id(), found);
         }
     }
-    let made = done.iter().filter(|one| one.before.is_none());
-    let namespaces = made.map(|one| one.id().namespace);
+    let created = records.iter().filter(|record| record.before.is_none());
+    let namespaces = created.map(|record| record.id().namespace);
     let namespaces = namespaces.filter(|name| !name.is_empty()).collect();
-    let with_claims = owners_of_claims(api, &namespaces)
+    let claim_owners = owners_of_claims(api, &namespaces)
         .await
         .map_err(ObjectRestoreError::read_live)?;
     let mut changed = Vec::new();
     // A remaining workload may depend on anything that was restored into its namespace.
-    let mut staying: BTreeMap<String, ObjectId> = BTreeMap::new();
-    for one in done.into_iter().rev() {
-        let id = one.id();
-        let Some(now) = live.get(&id) else {
-            if one.before.is_some() {
+    let mut kept_workloads: BTreeMap<String, ObjectId> = BTreeMap::new();
+    for record in records.into_iter().rev() {
+        let id = record.id();
+        let Some(current) = live.get(&id) else {
+            if record.before.is_some() {
                 plan.refused.push((id, "no longer exists".into()));
             }
             continue;
         };
-        let is_made = one.before.is_none() && one.after.is_some();
-        let holds = one.reason_not_to_delete();
-        if id.kind == "PersistentVolume" || (is_made && holds.is_some() && !id.is_custom()) {
-            plan.stays.push((id, holds.unwrap_or_default().into()));
+        let is_created = record.before.is_none() && record.after.is_some();
+        let keep_reason = record.reason_not_to_delete();
+        if id.kind == "PersistentVolume" || (is_created && keep_reason.is_some() && !id.is_custom())
+        {
+            plan.kept.push((id, keep_reason.unwrap_or_default().into()));
             continue;
         }
-        if is_made && now.pointer("/metadata/deletionTimestamp").is_some() {
+        if is_created && current.pointer("/metadata/deletionTimestamp").is_some() {
             continue;
         }
-        let uid = now.pointer("/metadata/uid").and_then(Value::as_str);
-        let has_claims = uid.is_some_and(|uid| with_claims.contains(uid));
-        match (one.check_undoable(now), holds) {
+        let uid = current.pointer("/metadata/uid").and_then(Value::as_str);
+        let has_claims = uid.is_some_and(|uid| claim_owners.contains(uid));
+        match (record.check_undoable(current), keep_reason) {
             (Err(reason), _) => plan.refused.push((id.clone(), reason.to_string())),
-            _ if !is_made => {
-                changed.push(one);
+            _ if !is_created => {
+                changed.push(record);
                 continue;
             }
-            (_, Some(reason)) => plan.stays.push((id.clone(), reason.into())),
+            (_, Some(reason)) => plan.kept.push((id.clone(), reason.into())),
             _ if has_claims => {
                 let reason = "deleting it would delete the PVCs it owns";
-                plan.stays.push((id.clone(), reason.into()));
+                plan.kept.push((id.clone(), reason.into()));
             }
             _ => {
-                plan.delete.push(one);
+                plan.delete.push(record);
                 continue;
             }
         }
-        if one.may_have_dependencies() {
-            staying.insert(id.namespace.clone(), id);
+        if record.may_have_dependencies() {
+            kept_workloads.insert(id.namespace.clone(), id);
         }
     }
     let used = used_by_others(api, &plan.delete).await;
-    for one in std::mem::take(&mut plan.delete) {
-        let id = one.id();
+    for record in std::mem::take(&mut plan.delete) {
+        let id = record.id();
         if let Some(user) = used.get(&id) {
-            plan.stays.push((id, format!("in use by {user}")));
+            plan.kept.push((id, format!("in use by {user}")));
             continue;
         }
-        match staying.get(&id.namespace) {
-            Some(other) => plan.stays.push((
+        match kept_workloads.get(&id.namespace) {
+            Some(other) => plan.kept.push((
                 id,
                 format!("may be needed by {other}, which is not being deleted"),
             )),
-            None => plan.delete.push(one),
+            None => plan.delete.push(record),
         }
     }
     let states = |version: &dyn Fn(&UndoRecord) -> Option<i64>| -> BTreeMap<ObjectId, i64> {
         let all = changed.iter();
-        all.filter_map(|one| Some((one.id(), version(one)?)))
+        all.filter_map(|record| Some((record.id(), version(record)?)))
             .collect()
     };
-    let mut before = find_logged_versions(history, states(&|one| one.before), sink).await?;
-    let mut after = find_logged_versions(history, states(&|one| one.after), sink).await?;
-    for done in changed {
-        let id = done.id();
+    let mut before = find_logged_versions(history, states(&|record| record.before), sink).await?;
+    let mut after = find_logged_versions(history, states(&|record| record.after), sink).await?;
+    for record in changed {
+        let id = record.id();
         match (before.remove(&id), after.remove(&id)) {
             (Some(before), Some(after)) => plan.change.push(PendingRevert {
-                done,
+                record,
                 before,
                 after,
             }),
@@ -260,24 +261,24 @@ async fn classify(
 
 /// Looks up each object in the change log at the given `resourceVersion`.
 async fn find_logged_versions(
-    history: &impl ObjectHistory,
-    mut open: BTreeMap<ObjectId, i64>,
+    history: &impl ObjectHistorySource,
+    mut pending: BTreeMap<ObjectId, i64>,
     sink: RestoreEventSink<'_>,
 ) -> Result<BTreeMap<ObjectId, Value>, ObjectRestoreError> {
     let mut found = BTreeMap::new();
     // One query usually suffices: most objects are unchanged at the highest of these revisions.
-    while let Some(revision) = open.values().max().copied() {
-        for object in objects_at_revision(history, &open, revision, sink).await? {
+    while let Some(revision) = pending.values().max().copied() {
+        for object in objects_at_revision(history, &pending, revision, sink).await? {
             let id = ObjectId::from_object(&object);
             let version = object.pointer("/metadata/resourceVersion");
             let version = version.and_then(Value::as_str);
-            let wanted = open.get(&id).map(ToString::to_string);
-            if wanted.is_some() && version == wanted.as_deref() {
-                open.remove(&id);
+            let target = pending.get(&id).map(ToString::to_string);
+            if target.is_some() && version == target.as_deref() {
+                pending.remove(&id);
                 found.insert(id, object);
             }
         }
-        open.retain(|_, version| *version != revision);
+        pending.retain(|_, version| *version != revision);
     }
     Ok(found)
 }
@@ -285,7 +286,7 @@ async fn find_logged_versions(
 /// Returns the objects that the plan overwrites and that an undo could not revert, because the
 /// change log excludes them or lacks their current version.
 pub async fn find_irreversible(
-    history: &impl ObjectHistory,
+    history: &impl ObjectHistorySource,
     plan: &ObjectRestorePlan,
     live: &BTreeMap<ObjectId, Value>,
     sink: RestoreEventSink<'_>,
@@ -305,21 +306,21 @@ pub async fn find_irreversible(
 }
 
 async fn objects_at_revision(
-    history: &impl ObjectHistory,
-    wanted: &BTreeMap<ObjectId, i64>,
+    history: &impl ObjectHistorySource,
+    versions: &BTreeMap<ObjectId, i64>,
     revision: i64,
     sink: RestoreEventSink<'_>,
 ) -> Result<Vec<Value>, ObjectRestoreError> {
     let mut names: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for id in wanted.keys() {
+    for id in versions.keys() {
         let names = names.entry(&id.namespace).or_default();
         names.push(id.to_string());
     }
     let (mut objects, mut problems) = (Vec::new(), Vec::new());
-    for (namespace, what) in names {
+    for (namespace, selectors) in names {
         let namespace = Some(namespace).filter(|name| !name.is_empty());
         let found = history
-            .get(&what, namespace, PointInTime::Revision(revision))
+            .get(&selectors, namespace, PointInTime::Revision(revision))
             .await?;
         objects.extend(found.objects);
         problems.extend(found.problems);
@@ -334,26 +335,26 @@ async fn objects_at_revision(
 /// `address` is the URL of the API server.
 pub async fn plan_undo(
     api: &mut DynamicClient,
-    history: &impl ObjectHistory,
+    history: &impl ObjectHistorySource,
     undo_file: Option<&Path>,
     address: &str,
     sink: RestoreEventSink<'_>,
 ) -> Result<UndoPlan, ObjectRestoreError> {
     let cluster = cluster_id(api, address).await;
-    let (path, header, done) = undo_file::find(undo_file, &cluster)?;
-    let mut plan = classify(history, api, merge_records(done), sink).await?;
+    let (path, header, records) = undo_file::find(undo_file, &cluster)?;
+    let mut plan = classify(history, api, merge_records(records), sink).await?;
     (plan.undo_file, plan.restored_at) = (path, header.at);
-    for one in std::mem::take(&mut plan.change) {
-        let id = one.done.id();
-        let live = api.get(&one.done.object).await;
+    for revert in std::mem::take(&mut plan.change) {
+        let id = revert.record.id();
+        let live = api.get(&revert.record.object).await;
         if let Some(live) = live.map_err(ObjectRestoreError::read_live)? {
-            let goes = undo_change(&one.before, &one.after, &live);
-            let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
-            let reason = if goes != live {
+            let reverted = undo_change(&revert.before, &revert.after, &live);
+            let replicas = |object: &Value| object.pointer("/spec/replicas").cloned();
+            let reason = if reverted != live {
                 None
-            } else if replicas(&one.before) != replicas(&live) {
+            } else if replicas(&revert.before) != replicas(&live) {
                 Some(REPLICAS_UNCHANGED)
-            } else if undo_change(&one.after, &one.before, &live) == live {
+            } else if undo_change(&revert.after, &revert.before, &live) == live {
                 // The object has neither the restored values nor the earlier ones.
                 Some("modified by a later restore; undo that restore first")
             } else {
@@ -363,13 +364,13 @@ pub async fn plan_undo(
                 plan.refused.push((id, reason.into()));
                 continue;
             }
-            plan.changes.push(ObjectChanges {
+            plan.changes.push(ObjectFieldChanges {
                 id,
-                fields: diff_fields(&live, &goes),
+                fields: diff_fields(&live, &reverted),
                 kept: Vec::new(),
             });
         }
-        plan.change.push(one);
+        plan.change.push(revert);
     }
     Ok(plan)
 }
@@ -380,28 +381,28 @@ pub async fn undo(
     plan: UndoPlan,
     sink: RestoreEventSink<'_>,
 ) -> Result<UndoOutcome, ObjectRestoreError> {
-    let mut undoing = UndoProgress::open(&plan.undo_file)?;
+    let mut progress = UndoProgress::open(&plan.undo_file)?;
     let (mut counts, mut problems) = ([0, 0], plan.refused);
-    let changes = plan.change.iter().map(|one| (&one.done, Some(one)));
-    let deletions = plan.delete.iter().map(|one| (one, None));
-    for (done, change) in changes.chain(deletions) {
-        let what = match change {
+    let changes = plan.change.iter().map(|entry| (&entry.record, Some(entry)));
+    let deletions = plan.delete.iter().map(|entry| (entry, None));
+    for (record, change) in changes.chain(deletions) {
+        let result = match change {
             Some(change) => revert_change(api, change).await,
-            None => delete(api, done).await,
+            None => delete(api, record).await,
         };
-        match what {
+        match result {
             Ok(Ok(())) => {
                 let [deleted, changed] = &mut counts;
-                let (count, did) = match change {
-                    Some(_) => (changed, ObjectChangeKind::Reverted),
-                    None => (deleted, ObjectChangeKind::Deleted),
+                let (count, kind) = match change {
+                    Some(_) => (changed, AppliedChangeKind::Reverted),
+                    None => (deleted, AppliedChangeKind::Deleted),
                 };
                 *count += 1;
-                sink(ObjectRestoreEvent::Changed(did, &done.id()));
-                undoing.record_undone(done)?;
+                sink(ObjectRestoreEvent::Changed(kind, &record.id()));
+                progress.record_undone(record)?;
             }
-            Ok(Err(reason)) => problems.push((done.id(), reason)),
-            Err(error) => problems.push((done.id(), api_error_message(&error))),
+            Ok(Err(reason)) => problems.push((record.id(), reason)),
+            Err(error) => problems.push((record.id(), api_error_message(&error))),
         }
     }
     let [deleted, reverted] = counts;
@@ -409,21 +410,21 @@ pub async fn undo(
         deleted,
         reverted,
         failed: problems,
-        undoing,
+        progress,
     })
 }
 
 /// Deletes a restored object, retrying on conflicts. The inner error is the reason for keeping it.
 async fn delete(
     api: &mut DynamicClient,
-    done: &UndoRecord,
+    record: &UndoRecord,
 ) -> Result<Result<(), String>, kube::Error> {
     let mut tries = 0;
     loop {
-        let Some(live) = api.get(&done.object).await? else {
+        let Some(live) = api.get(&record.object).await? else {
             return Ok(Ok(()));
         };
-        if let Err(reason) = done.check_undoable(&live) {
+        if let Err(reason) = record.check_undoable(&live) {
             return Ok(Err(reason.to_string()));
         }
         tries += 1;
@@ -459,15 +460,15 @@ async fn revert_change(
 ) -> Result<Result<(), String>, kube::Error> {
     let mut tries = 0;
     loop {
-        let Some(live) = api.get(&change.done.object).await? else {
+        let Some(live) = api.get(&change.record.object).await? else {
             return Ok(Err("no longer exists".into()));
         };
-        if let Err(reason) = change.done.check_undoable(&live) {
+        if let Err(reason) = change.record.check_undoable(&live) {
             return Ok(Err(reason.to_string()));
         }
         let object = undo_change(&change.before, &change.after, &live);
         if object == live {
-            let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
+            let replicas = |state: &Value| state.pointer("/spec/replicas").cloned();
             return Ok(if replicas(&change.before) == replicas(&live) {
                 Ok(())
             } else {
@@ -481,7 +482,7 @@ async fn revert_change(
             Ok(object) => {
                 let fields = change.before.pointer("/metadata/managedFields");
                 let fields = fields.and_then(Value::as_array);
-                if change.done.is_latest_write(&live) {
+                if change.record.is_latest_write(&live) {
                     return reset_managed_fields(api, &object, fields).await.map(Ok);
                 }
                 let mut written = WrittenObject {

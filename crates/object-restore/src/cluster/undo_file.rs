@@ -2,7 +2,7 @@
 //!
 //! They omit object contents, which may be secret. An undo reads those from the change log.
 
-use super::api::DynamicClient;
+use super::dynamic_client::DynamicClient;
 use super::error::UndoFileError;
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
 use crate::plan::UndoRecord;
@@ -74,9 +74,9 @@ impl<'s> UndoFileWriter<'s> {
         undo_file
     }
 
-    pub(super) fn add(&mut self, done: UndoRecord) {
-        if done.has_changed() {
-            self.write(&UndoFileLine::Done(done));
+    pub(super) fn add(&mut self, record: UndoRecord) {
+        if record.has_changed() {
+            self.write(&UndoFileLine::Done(record));
         }
     }
 
@@ -116,16 +116,16 @@ fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) 
 
 /// Returns the directory for undo files, following the XDG Base Directory Specification.
 fn undo_dir() -> Result<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    let state = set("XDG_STATE_HOME").filter(|dir| dir.is_absolute());
-    let state = state.or_else(|| Some(set("HOME")?.join(".local/state")));
+    let env_path = |name: &str| std::env::var_os(name).map(PathBuf::from);
+    let state = env_path("XDG_STATE_HOME").filter(|dir| dir.is_absolute());
+    let state = state.or_else(|| Some(env_path("HOME")?.join(".local/state")));
     let state = state.ok_or(UndoFileError::NoHome)?;
     Ok(state.join("etcd-lifeboat/put-back"))
 }
 
 fn create(dir: &Path, at: Timestamp) -> Result<File> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(file_error("create", dir))?;
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(file_error("create", dir))?;
     let name = at.strftime("%Y-%m-%d_%H%M%S.%3f");
     let path = dir.join(format!("{name}.{FILE_EXTENSION}"));
     let mut options = OpenOptions::new();
@@ -150,19 +150,19 @@ fn list_undo_files(dir: &Path) -> Result<Vec<PathBuf>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(file_error("read", dir))?,
     };
-    let mut all = Vec::new();
+    let mut paths = Vec::new();
     for entry in entries {
         let path = entry?.path();
         if path
             .extension()
-            .is_some_and(|ending| ending == FILE_EXTENSION)
+            .is_some_and(|extension| extension == FILE_EXTENSION)
         {
-            all.push(path);
+            paths.push(path);
         }
     }
-    all.sort();
-    all.reverse();
-    Ok(all)
+    paths.sort();
+    paths.reverse();
+    Ok(paths)
 }
 
 /// The header, the writes not yet undone (in order), and the time when the undo completed.
@@ -177,16 +177,18 @@ fn read(path: &Path) -> Result<UndoFileContent> {
     let Some(UndoFileLine::Begun(header)) = lines.next() else {
         return Err(UndoFileError::Invalid(path.into()));
     };
-    let (mut all, mut undone) = (Vec::new(), None);
+    let (mut records, mut undone) = (Vec::new(), None);
     for line in lines {
         match line {
-            UndoFileLine::Done(done) => all.push(done),
-            UndoFileLine::Back(object) => all.retain(|done: &UndoRecord| done.object != object),
+            UndoFileLine::Done(record) => records.push(record),
+            UndoFileLine::Back(object) => {
+                records.retain(|record: &UndoRecord| record.object != object)
+            }
             UndoFileLine::Undone(at) => undone = Some(at),
             UndoFileLine::Begun(_) => {}
         }
     }
-    Ok((header, all, undone))
+    Ok((header, records, undone))
 }
 
 /// Reads the undo file that the user specified, or else the newest one for this cluster.
@@ -198,7 +200,7 @@ pub(super) fn find(
         Some(path) => Some((path.to_path_buf(), read(path)?)),
         None => find_newest(&undo_dir()?, cluster)?,
     };
-    let (path, (header, done, undone)) = found.ok_or(UndoFileError::NotFound)?;
+    let (path, (header, records, undone)) = found.ok_or(UndoFileError::NotFound)?;
     if !header.matches_cluster(cluster) {
         return Err(UndoFileError::OtherCluster(path));
     }
@@ -208,7 +210,7 @@ pub(super) fn find(
             None => UndoFileError::LastAlreadyUndone(at, path),
         });
     }
-    Ok((path, header, done))
+    Ok((path, header, records))
 }
 
 /// Finds the newest undo file for `cluster`. Fails on an unreadable file, which might be that one:
@@ -216,8 +218,8 @@ pub(super) fn find(
 fn find_newest(dir: &Path, cluster: &str) -> Result<Option<(PathBuf, UndoFileContent)>> {
     for path in list_undo_files(dir)? {
         let content = read(&path).map_err(|error| UndoFileError::LastUnknown(Box::new(error)))?;
-        let (header, done, undone) = &content;
-        if header.matches_cluster(cluster) && (undone.is_some() || !done.is_empty()) {
+        let (header, records, undone) = &content;
+        if header.matches_cluster(cluster) && (undone.is_some() || !records.is_empty()) {
             return Ok(Some((path, content)));
         }
     }
@@ -242,8 +244,8 @@ impl UndoProgress {
         Ok(UndoProgress { file, path })
     }
 
-    pub(super) fn record_undone(&mut self, done: &UndoRecord) -> Result<()> {
-        self.write(&UndoFileLine::Back(done.object.clone()))
+    pub(super) fn record_undone(&mut self, record: &UndoRecord) -> Result<()> {
+        self.write(&UndoFileLine::Back(record.object.clone()))
     }
 
     pub(super) fn finish(mut self) -> Result<()> {
@@ -285,13 +287,13 @@ mod tests {
             .unwrap()
             .write_all(b"{\"done\":{\"obj")
             .unwrap();
-        let (header, done, undone) = read(&paths[0]).unwrap();
-        assert_eq!((header.at, done.len(), undone), (at, 1, None));
+        let (header, record, undone) = read(&paths[0]).unwrap();
+        assert_eq!((header.at, record.len(), undone), (at, 1, None));
         assert!(find(Some(&paths[0]), "b").is_err());
         assert!(find(Some(&paths[0]), "https://a").is_ok());
         let (path, ..) = find(Some(&paths[0]), "a").unwrap();
         let mut undoing = UndoProgress::open(&path).unwrap();
-        undoing.record_undone(&done[0]).unwrap();
+        undoing.record_undone(&record[0]).unwrap();
         assert!(read(&path).unwrap().1.is_empty());
         undoing.finish().unwrap();
         let again = find(Some(&paths[0]), "a").unwrap_err().to_string();

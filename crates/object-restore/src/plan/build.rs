@@ -1,32 +1,32 @@
 //! Builds the restore plan, deciding for each object whether to create, change or skip it.
 
-use super::advice::{
+use super::creation_order::creation_rank;
+use super::item::{ObjectAction, PlanItem, new_plan_item};
+use super::overwrite_policy::{MODIFIED_BY_PREFIX, OverwritePolicy};
+use super::pvc_data_recovery::{
+    VolumeInventory, VolumeOutcome, first_used_claim, is_being_deleted, keep_binding, prepare_claim,
+};
+use super::requested_volumes::plan_named_volumes;
+use super::strip_metadata::strip_metadata;
+use super::user_hints::{
     autoscaling_paused_hint, crd_contents_hint, include_command, namespace_contents_hint,
     new_token_warning,
 };
-use super::existing::{MODIFIED_BY_PREFIX, OverwritePolicy};
-use super::item::{ObjectAction, PlanItem, new_plan_item};
-use super::metadata::strip_metadata;
-use super::named_volumes::plan_named_volumes;
-use super::order::creation_rank;
-use super::volumes::{
-    VolumeInventory, VolumeOutcome, first_used_claim, is_being_deleted, keep_binding, prepare_claim,
-};
-use super::{kinds, operators, scalers};
-use crate::plan::database_bootstrap::remove_bootstrap_source;
+use super::{autoscalers, per_kind_edits, stateful_operators};
 use crate::plan::object_id::{ObjectId, array_items, str_at};
 use crate::plan::options::ObjectRestoreOptions;
 use crate::plan::paused_workloads::{
     UnavailableClaims, WorkloadStart, autoscalers_to_pause, rebound_claims,
 };
-use crate::plan::{one_shot_requests, skipped};
+use crate::plan::strip_database_bootstrap::remove_bootstrap_source;
+use crate::plan::{one_off_tasks, skip_rules};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ObjectRestorePlan {
     pub items: Vec<PlanItem>,
-    pub overwriting: OverwritePolicy,
+    pub overwrite_policy: OverwritePolicy,
 }
 
 /// Plans the restore of `past`, the objects at the restore point plus the PersistentVolumes of
@@ -38,20 +38,20 @@ pub struct ObjectRestorePlan {
 pub fn build_restore_plan(
     past: Vec<Value>,
     live: &BTreeMap<ObjectId, Value>,
-    wishes: &ObjectRestoreOptions,
+    options: &ObjectRestoreOptions,
 ) -> ObjectRestorePlan {
     let (volumes, mut past): (Vec<_>, Vec<_>) = past
         .into_iter()
         .partition(|object| ObjectId::from_object(object).is("", "PersistentVolume"));
-    let of_now = live.iter().filter(|(id, _)| id.is("", "PersistentVolume"));
-    let volumes = VolumeInventory::new(of_now.map(|(_, volume)| volume), volumes.iter());
+    let live_volumes = live.iter().filter(|(id, _)| id.is("", "PersistentVolume"));
+    let volumes = VolumeInventory::new(live_volumes.map(|(_, volume)| volume), volumes.iter());
     past.sort_by_cached_key(|object| {
         let id = ObjectId::from_object(object);
         (creation_rank(&id), id)
     });
     let ids: BTreeSet<_> = past.iter().map(ObjectId::from_object).collect();
-    let comes_back = |id: &ObjectId| ids.contains(id) || live.contains_key(id);
-    let selecting: BTreeSet<_> = past
+    let will_exist = |id: &ObjectId| ids.contains(id) || live.contains_key(id);
+    let with_selector: BTreeSet<_> = past
         .iter()
         .chain(live.values())
         .filter(|object| {
@@ -63,113 +63,127 @@ pub fn build_restore_plan(
             (id.namespace, id.name)
         })
         .collect();
-    let has_selector = |id: &ObjectId| selecting.contains(&(id.namespace.clone(), id.name.clone()));
-    let mut fates = decide_volume_outcomes(&past, live, &volumes, wishes);
-    let held = UnavailableClaims::new(&fates, live, &volumes);
-    let mut waiting = operators::blocked_by_missing_data(&past, live, &held.without_data(), wishes);
+    let has_selector =
+        |id: &ObjectId| with_selector.contains(&(id.namespace.clone(), id.name.clone()));
+    let mut outcomes = decide_volume_outcomes(&past, live, &volumes, options);
+    let unavailable = UnavailableClaims::new(&outcomes, live, &volumes);
+    let mut blocked = stateful_operators::blocked_by_missing_data(
+        &past,
+        live,
+        &unavailable.without_data(),
+        options,
+    );
     let with_workloads = workload_owners(&past);
-    let moved = rebound_claims(&past, live);
+    let rebound = rebound_claims(&past, live);
     let mut stopped = BTreeSet::new();
     let mut plan = ObjectRestorePlan {
-        overwriting: OverwritePolicy::new(past.iter().chain(live.values()), wishes),
+        overwrite_policy: OverwritePolicy::new(past.iter().chain(live.values()), options),
         ..ObjectRestorePlan::default()
     };
     for mut object in past {
         let id = ObjectId::from_object(&object);
-        let now = live.get(&id);
+        let current = live.get(&id);
         let is_live = |id: &ObjectId| live.contains_key(id);
-        let others = skipped::ObjectLookups {
+        let lookups = skip_rules::ObjectLookups {
             has_service_selector: &has_selector,
-            comes_back: &comes_back,
+            will_exist: &will_exist,
             is_live: &is_live,
         };
-        let reason = skipped::reason_to_skip(&object, &id, wishes, &others);
-        let is_request = one_shot_requests::is_one_shot(&object, &id, with_workloads.contains(&id));
+        let reason = skip_rules::reason_to_skip(&object, &id, options, &lookups);
+        let is_request = one_off_tasks::is_one_shot(&object, &id, with_workloads.contains(&id));
         let mut notes = Vec::new();
-        let action = match (reason, now) {
-            (Some(reason), _) => ObjectAction::LeaveOut(reason.into()),
-            (None, now)
-                if is_request && !wishes.includes(&id) && (now.is_none() || wishes.overwrite) =>
+        let action = match (reason, current) {
+            (Some(reason), _) => ObjectAction::Skip(reason.into()),
+            (None, current)
+                if is_request
+                    && !options.includes(&id)
+                    && (current.is_none() || options.overwrite) =>
             {
                 notes.push(format!(
                     "one-off task that would run again if restored. To restore it anyway, run: {}",
                     include_command(&id)
                 ));
-                ObjectAction::LeaveOut("would run again".into())
+                ObjectAction::Skip("would run again".into())
             }
-            (None, now) => match (fates.get(&id), waiting.remove(&id), now) {
-                (Some(VolumeOutcome::Waits { reason, .. }), _, _) => {
+            (None, current) => match (outcomes.get(&id), blocked.remove(&id), current) {
+                (Some(VolumeOutcome::Blocked { reason, .. }), _, _) => {
                     notes.push(reason.clone());
-                    ObjectAction::LeaveOut("data must be recovered manually".into())
+                    ObjectAction::Skip("data must be recovered manually".into())
                 }
-                (_, Some(reason), _) => ObjectAction::LeaveOut(reason),
+                (_, Some(reason), _) => ObjectAction::Skip(reason),
                 (_, None, None) => ObjectAction::Create,
-                (_, None, Some(found)) if is_being_deleted(found) => {
+                (_, None, Some(existing)) if is_being_deleted(existing) => {
                     notes.push(
                         "still terminating; wait for the deletion to finish, then run this \
                          command again"
                             .into(),
                     );
-                    ObjectAction::LeaveOut("still terminating".into())
+                    ObjectAction::Skip("still terminating".into())
                 }
                 (_, None, Some(_))
-                    if wishes.overwrite
-                        && !wishes.whole
-                        && first_used_claim(&object, &id, &moved).is_some() =>
+                    if options.overwrite
+                        && !options.overwrite_all
+                        && first_used_claim(&object, &id, &rebound).is_some() =>
                 {
-                    let claim = first_used_claim(&object, &id, &moved).unwrap_or_default();
+                    let claim = first_used_claim(&object, &id, &rebound).unwrap_or_default();
                     notes.push(format!(
                         "PVC {claim} is now bound to a different volume, which may not contain \
                          the original data. Check that volume, then update the workload manually \
                          or use --overwrite=all"
                     ));
-                    ObjectAction::LeaveOut("now uses a different volume".into())
+                    ObjectAction::Skip("now uses a different volume".into())
                 }
-                (_, None, Some(found))
-                    if wishes.overwrite && held.scale_up_blocker(&object, found, &id).is_some() =>
+                (_, None, Some(existing))
+                    if options.overwrite
+                        && unavailable
+                            .scale_up_blocker(&object, existing, &id)
+                            .is_some() =>
                 {
-                    notes.extend(held.scale_up_blocker(&object, found, &id));
-                    ObjectAction::LeaveOut("volume data is missing".into())
+                    notes.extend(unavailable.scale_up_blocker(&object, existing, &id));
+                    ObjectAction::Skip("volume data is missing".into())
                 }
-                (_, None, Some(account)) if id.is("", "ServiceAccount") && !wishes.overwrite => {
-                    let patch = kinds::service_account_patch(&object);
-                    if kinds::contains_patch(account, &patch) {
-                        ObjectAction::LeaveOut("unchanged".into())
+                (_, None, Some(account)) if id.is("", "ServiceAccount") && !options.overwrite => {
+                    let patch = per_kind_edits::service_account_patch(&object);
+                    if per_kind_edits::contains_patch(account, &patch) {
+                        ObjectAction::Skip("unchanged".into())
                     } else {
                         ObjectAction::Patch(patch)
                     }
                 }
-                (_, None, Some(found)) => {
-                    let stays = plan.overwriting.reason_to_skip(&object, found, wishes);
-                    let by_programs = stays
+                (_, None, Some(existing)) => {
+                    let skip_reason = plan
+                        .overwrite_policy
+                        .reason_to_skip(&object, existing, options);
+                    let by_controllers = skip_reason
                         .iter()
-                        .filter(|why| why.starts_with(MODIFIED_BY_PREFIX));
-                    notes.extend(by_programs.filter(|_| wishes.overwrite).map(|why| {
-                        format!("{why}. To revert those changes too, use --overwrite=all")
+                        .filter(|message| message.starts_with(MODIFIED_BY_PREFIX));
+                    notes.extend(by_controllers.filter(|_| options.overwrite).map(|message| {
+                        format!("{message}. To revert those changes too, use --overwrite=all")
                     }));
-                    stays.map_or(ObjectAction::Overwrite, ObjectAction::LeaveOut)
+                    skip_reason.map_or(ObjectAction::Overwrite, ObjectAction::Skip)
                 }
             },
         };
         let is_claim = id.is("", "PersistentVolumeClaim");
         notes.extend(
-            now.filter(|_| is_claim)
-                .and_then(|now| volumes.data_loss_warning(&object, now)),
+            current
+                .filter(|_| is_claim)
+                .and_then(|current| volumes.data_loss_warning(&object, current)),
         );
-        let taken = strip_metadata(&mut object);
-        if now.is_none() {
-            kinds::prepare_for_create(&mut object, &id, !taken.owners.is_empty());
+        let deferred = strip_metadata(&mut object);
+        if current.is_none() {
+            per_kind_edits::prepare_for_create(&mut object, &id, !deferred.owners.is_empty());
         }
         let mut item = PlanItem {
             action,
             object,
             notes,
             is_empty_volume: false,
-            managed_fields: taken.managed_fields,
-            owners: if operators::adopts_only_unowned(&id, &taken.owners) {
+            managed_fields: deferred.managed_fields,
+            owners: if stateful_operators::adopts_only_unowned(&id, &deferred.owners) {
                 Vec::new()
             } else {
-                taken.owners
+                deferred.owners
             },
             status: None,
             id,
@@ -179,40 +193,49 @@ pub fn build_restore_plan(
                 item.notes.extend(crd_contents_hint(&item));
                 item.notes.extend(new_token_warning(&item));
                 item.notes.extend(namespace_contents_hint(&item, &ids));
-                let restores = remove_bootstrap_source(&mut item.object, &item.id);
-                item.notes.extend(restores);
-                if let Some((status, note)) =
-                    operators::pause_kafka(&mut item.object, &item.id, taken.status.as_ref())
-                {
+                let bootstrap_note = remove_bootstrap_source(&mut item.object, &item.id);
+                item.notes.extend(bootstrap_note);
+                if let Some((status, note)) = stateful_operators::pause_kafka(
+                    &mut item.object,
+                    &item.id,
+                    deferred.status.as_ref(),
+                ) {
                     item.status = Some(status);
                     item.notes.push(note);
                 }
-                defer_start(&mut item, &held, wishes, live, &mut plan, &mut stopped);
+                defer_start(
+                    &mut item,
+                    &unavailable,
+                    options,
+                    live,
+                    &mut plan,
+                    &mut stopped,
+                );
             }
             ObjectAction::Overwrite if item.id.is("", "PersistentVolumeClaim") => {
-                if let Some(now) = now {
-                    keep_binding(&mut item.object, now);
+                if let Some(current) = current {
+                    keep_binding(&mut item.object, current);
                 }
             }
             _ => {}
         }
-        let keeps_status = wishes.with_status && item.id.is_custom();
-        item.status = taken.status.filter(|_| keeps_status).or(item.status);
+        let keeps_status = options.with_status && item.id.is_custom();
+        item.status = deferred.status.filter(|_| keeps_status).or(item.status);
         if matches!(item.action, ObjectAction::Create | ObjectAction::Overwrite)
-            && scalers::scale_target(&item.object, &item.id)
-                .is_some_and(|one| stopped.contains(&one))
-            && let Some((patch, end)) = scalers::pause_patch(&item.object, &item.id)
+            && autoscalers::scale_target(&item.object, &item.id)
+                .is_some_and(|target| stopped.contains(&target))
+            && let Some((patch, resume)) = autoscalers::pause_patch(&item.object, &item.id)
         {
-            scalers::merge_into(&mut item.object, &patch);
-            item.notes.push(autoscaling_paused_hint(&end));
+            autoscalers::merge_into(&mut item.object, &patch);
+            item.notes.push(autoscaling_paused_hint(&resume));
         }
-        if let Some(volume) = fates.remove(&item.id) {
+        if let Some(volume) = outcomes.remove(&item.id) {
             apply_volume_outcome(&mut item, volume, &mut plan);
         }
         plan.items.push(item);
     }
-    let named = plan_named_volumes(wishes, &volumes, &plan.items);
-    plan.items.extend(named);
+    let stub = plan_named_volumes(options, &volumes, &plan.items);
+    plan.items.extend(stub);
     plan
 }
 
@@ -220,31 +243,31 @@ fn decide_volume_outcomes(
     past: &[Value],
     live: &BTreeMap<ObjectId, Value>,
     volumes: &VolumeInventory<'_>,
-    wishes: &ObjectRestoreOptions,
+    options: &ObjectRestoreOptions,
 ) -> BTreeMap<ObjectId, VolumeOutcome> {
     let claims = past
         .iter()
         .map(|object| (ObjectId::from_object(object), object));
     let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));
-    let fate = |(id, claim): (ObjectId, &Value)| {
-        let now = live.get(&id);
-        let fate = match volumes.outcome_for_claim(claim, now) {
+    let outcome = |(id, claim): (ObjectId, &Value)| {
+        let current = live.get(&id);
+        let outcome = match volumes.outcome_for_claim(claim, current) {
             // `--include` never gives up a disk that can still be saved.
-            VolumeOutcome::Waits {
-                endangered: None, ..
-            } if now.is_none() && wishes.includes(&id) => {
+            VolumeOutcome::Blocked { at_risk: None, .. }
+                if current.is_none() && options.includes(&id) =>
+            {
                 VolumeOutcome::Empty("requested with --include".into())
             }
-            fate => fate,
+            outcome => outcome,
         };
-        (id, fate)
+        (id, outcome)
     };
-    claims.map(fate).collect()
+    claims.map(outcome).collect()
 }
 
 /// Returns the owners of long-running workloads and Services.
 fn workload_owners(past: &[Value]) -> BTreeSet<ObjectId> {
-    let lasts = |id: &ObjectId| {
+    let is_long_running = |id: &ObjectId| {
         let kinds = [
             "Deployment",
             "StatefulSet",
@@ -258,7 +281,7 @@ fn workload_owners(past: &[Value]) -> BTreeSet<ObjectId> {
         .iter()
         .map(|object| (ObjectId::from_object(object), object));
     let owners = workloads
-        .filter(|(id, _)| lasts(id))
+        .filter(|(id, _)| is_long_running(id))
         .flat_map(|(id, object)| {
             array_items(object, "/metadata/ownerReferences")
                 .flat_map(|reference| id.owner_candidates(reference))
@@ -270,20 +293,20 @@ fn workload_owners(past: &[Value]) -> BTreeSet<ObjectId> {
 /// Pauses a workload whose data is missing, and any autoscalers that would start it.
 fn defer_start(
     item: &mut PlanItem,
-    held: &UnavailableClaims,
-    wishes: &ObjectRestoreOptions,
+    unavailable: &UnavailableClaims,
+    options: &ObjectRestoreOptions,
     live: &BTreeMap<ObjectId, Value>,
     plan: &mut ObjectRestorePlan,
     stopped: &mut BTreeSet<ObjectId>,
 ) {
-    match held.stop_if_data_missing(&mut item.object, &item.id, wishes) {
+    match unavailable.stop_if_data_missing(&mut item.object, &item.id, options) {
         WorkloadStart::Now => {}
-        WorkloadStart::Never(reason) => item.action = ObjectAction::LeaveOut(reason),
+        WorkloadStart::Never(reason) => item.action = ObjectAction::Skip(reason),
         WorkloadStart::Later(note) => {
             item.notes.extend(note);
-            for (id, named, patch, end) in autoscalers_to_pause(&item.id, live) {
-                let mut scaler = new_plan_item(id, ObjectAction::Patch(patch), named);
-                scaler.notes.push(autoscaling_paused_hint(&end));
+            for (id, stub, patch, resume) in autoscalers_to_pause(&item.id, live) {
+                let mut scaler = new_plan_item(id, ObjectAction::Patch(patch), stub);
+                scaler.notes.push(autoscaling_paused_hint(&resume));
                 plan.items.push(scaler);
             }
             stopped.insert(item.id.clone());
@@ -298,8 +321,8 @@ fn apply_volume_outcome(item: &mut PlanItem, volume: VolumeOutcome, plan: &mut O
         volume.notes.push(note);
         plan.items.push(volume);
     };
-    if let VolumeOutcome::Waits {
-        endangered: Some(name),
+    if let VolumeOutcome::Blocked {
+        at_risk: Some(name),
         ..
     } = &volume
     {
@@ -311,27 +334,27 @@ fn apply_volume_outcome(item: &mut PlanItem, volume: VolumeOutcome, plan: &mut O
         return;
     }
     prepare_claim(&mut item.object, &volume);
-    let of_claim = format!("holds the data for PVC {}", item.id.name);
+    let volume_note = format!("holds the data for PVC {}", item.id.name);
     match volume {
-        VolumeOutcome::New | VolumeOutcome::Own | VolumeOutcome::Waits { .. } => {}
+        VolumeOutcome::Unbound | VolumeOutcome::Unchanged | VolumeOutcome::Blocked { .. } => {}
         VolumeOutcome::Empty(reason) => {
             item.notes
                 .push(format!("warning: the volume will be empty ({reason})"));
             item.is_empty_volume = true;
         }
-        VolumeOutcome::Kept { name, patch, note } => {
+        VolumeOutcome::Rebind { name, patch, note } => {
             item.notes.push(note);
             if let Some(patch) = patch {
-                add(&name, ObjectAction::Patch(patch), Value::Null, of_claim);
+                add(&name, ObjectAction::Patch(patch), Value::Null, volume_note);
             }
         }
-        VolumeOutcome::Back { volume } => {
+        VolumeOutcome::Recreate { volume } => {
             let name = str_at(&volume, "/metadata/name").to_string();
             item.notes.push(format!(
                 "PersistentVolume {name} will be recreated; its reclaim policy was Retain, so its \
                  data should still exist"
             ));
-            add(&name, ObjectAction::Create, volume, of_claim);
+            add(&name, ObjectAction::Create, volume, volume_note);
         }
     }
 }
@@ -341,9 +364,9 @@ pub fn strip_server_fields(object: &mut Value) {
     let id = ObjectId::from_object(object);
     strip_metadata(object);
     // No owner will set the replica count, so keep it.
-    kinds::prepare_for_create(object, &id, false);
+    per_kind_edits::prepare_for_create(object, &id, false);
     if id.is("", "PersistentVolumeClaim") {
-        prepare_claim(object, &VolumeOutcome::New);
+        prepare_claim(object, &VolumeOutcome::Unbound);
     }
 }
 
@@ -438,7 +461,7 @@ mod tests {
         let plan = build_restore_plan(past, &live(&[]), &ObjectRestoreOptions::default());
         assert_eq!(item(&plan, "ReplicaSet").object["spec"]["replicas"], 0);
         let daemons = &item(&plan, "DaemonSet").action;
-        assert!(matches!(daemons, ObjectAction::LeaveOut(_)), "{daemons:?}");
+        assert!(matches!(daemons, ObjectAction::Skip(_)), "{daemons:?}");
     }
 
     #[test]
@@ -467,7 +490,7 @@ mod tests {
         };
         assert_eq!(created(&gone), ["secret/password"]);
         let reasons = gone.items.iter().filter_map(|item| match &item.action {
-            ObjectAction::LeaveOut(reason) => Some(reason.as_str()),
+            ObjectAction::Skip(reason) => Some(reason.as_str()),
             _ => None,
         });
         let says = "PVCs data-db-0, log-db-0 would be empty";
@@ -515,11 +538,11 @@ mod tests {
         let place = |name: &str| gone.items.iter().position(|item| item.id.name == name);
         assert!(place("pv-1") < place("data-db-0") && place("data-db-0") < place("db"));
         // The volume is bound to another claim.
-        let mut taken = volume("Retain");
-        taken["spec"]["claimRef"]["name"] = "other".into();
+        let mut deferred = volume("Retain");
+        deferred["spec"]["claimRef"]["name"] = "other".into();
         let other = build_restore_plan(
             vec![claim()],
-            &live(&[taken]),
+            &live(&[deferred]),
             &ObjectRestoreOptions::default(),
         );
         assert!(item(&other, "data-db-0").is_empty_volume);
@@ -613,10 +636,7 @@ mod tests {
         let with_secrets = object("v1", "ServiceAccount", "default", secrets);
         let past = vec![old.clone(), with_secrets];
         let kept = build_restore_plan(past, &live, &ObjectRestoreOptions::default());
-        assert!(matches!(
-            item(&kept, "web").action,
-            ObjectAction::LeaveOut(_)
-        ));
+        assert!(matches!(item(&kept, "web").action, ObjectAction::Skip(_)));
         let ObjectAction::Patch(patch) = &item(&kept, "default").action else {
             panic!("{kept:?}");
         };
@@ -624,15 +644,15 @@ mod tests {
         let same = build_restore_plan(vec![account], &live, &ObjectRestoreOptions::default());
         assert!(matches!(
             item(&same, "default").action,
-            ObjectAction::LeaveOut(_)
+            ObjectAction::Skip(_)
         ));
-        let wishes = ObjectRestoreOptions {
+        let options = ObjectRestoreOptions {
             overwrite: true,
             ..ObjectRestoreOptions::default()
         };
         let mut other = old.clone();
         other["data"]["a"] = "2".into();
-        let changed = build_restore_plan(vec![other], &live, &wishes);
+        let changed = build_restore_plan(vec![other], &live, &options);
         assert_eq!(item(&changed, "web").action, ObjectAction::Overwrite);
     }
 }

@@ -58,20 +58,20 @@ const USER_TOOLS: [&str; 46] = [
 fn is_user_tool(manager: &str) -> bool {
     let manager = manager.to_lowercase();
     USER_TOOLS.iter().any(|tool| match tool.strip_suffix('*') {
-        Some(start) => manager.starts_with(start),
+        Some(prefix) => manager.starts_with(prefix),
         None => manager == *tool,
     })
 }
 
-/// Returns the controllers that manage fields under `place`, a pointer into `fieldsV1`.
+/// Returns the controllers that manage fields under `pointer`, a path into `fieldsV1`.
 pub(super) fn controllers_under<'o>(
     object: &'o Value,
-    place: &'o str,
+    pointer: &'o str,
 ) -> impl Iterator<Item = &'o str> {
     let entries = object.pointer("/metadata/managedFields");
     let entries = entries.and_then(Value::as_array).into_iter().flatten();
     let names = entries.filter_map(move |entry| {
-        entry.pointer("/fieldsV1")?.pointer(place)?;
+        entry.pointer("/fieldsV1")?.pointer(pointer)?;
         entry.get("manager")?.as_str()
     });
     names.filter(|name| !name.is_empty() && !is_user_tool(name))
@@ -79,10 +79,10 @@ pub(super) fn controllers_under<'o>(
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum FieldOwner<'o> {
-    Person,
-    Program(&'o str),
+    User,
+    Controller(&'o str),
     /// The API server defaulted the field, or its manager is unknown.
-    Nobody,
+    Unmanaged,
 }
 
 /// How `managedFields` identifies the entries of a list.
@@ -97,7 +97,7 @@ pub(super) enum ListKeys {
 #[derive(Debug, Clone, Copy)]
 struct ManagerEntry<'o> {
     name: &'o str,
-    is_person: bool,
+    is_user: bool,
     /// The fields it owns below this path. `None` if it owns an enclosing value atomically.
     fields: Option<&'o Map<String, Value>>,
 }
@@ -112,7 +112,7 @@ impl<'o> FieldManagers<'o> {
             let name = name.unwrap_or_default();
             Some(ManagerEntry {
                 name,
-                is_person: is_user_tool(name),
+                is_user: is_user_tool(name),
                 fields: Some(entry.get("fieldsV1")?.as_object()?),
             })
         });
@@ -129,8 +129,8 @@ impl<'o> FieldManagers<'o> {
                 None => None,
                 Some(fields) if fields.is_empty() => None,
                 Some(fields) => {
-                    let (_, below) = fields.iter().find(|(step, _)| is_step(step))?;
-                    below.as_object()
+                    let (_, children) = fields.iter().find(|(step, _)| is_step(step))?;
+                    children.as_object()
                 }
             };
             Some(ManagerEntry { fields, ..*writer })
@@ -176,14 +176,14 @@ impl<'o> FieldManagers<'o> {
     }
 
     pub(super) fn owner(&self) -> FieldOwner<'o> {
-        let (own, around): (Vec<&ManagerEntry<'o>>, Vec<_>) =
+        let (own, enclosing): (Vec<&ManagerEntry<'o>>, Vec<_>) =
             self.0.iter().partition(|writer| writer.fields.is_some());
         // Managers of the field itself take precedence over those of an enclosing value.
-        let writers = if own.is_empty() { around } else { own };
-        match writers.iter().find(|writer| writer.is_person) {
-            Some(_) => FieldOwner::Person,
-            None => writers.first().map_or(FieldOwner::Nobody, |writer| {
-                FieldOwner::Program(writer.name)
+        let writers = if own.is_empty() { enclosing } else { own };
+        match writers.iter().find(|writer| writer.is_user) {
+            Some(_) => FieldOwner::User,
+            None => writers.first().map_or(FieldOwner::Unmanaged, |writer| {
+                FieldOwner::Controller(writer.name)
             }),
         }
     }
@@ -236,20 +236,20 @@ mod tests {
         let names = vec!["port".to_string(), "protocol".to_string()];
         assert_eq!(ports.list_keys(), Some(ListKeys::Named(names)));
         let port = ports.entry(&json!({"port": 80, "protocol": "TCP"}));
-        assert_eq!(port.field("port").owner(), FieldOwner::Person);
-        assert_eq!(port.field("name").owner(), FieldOwner::Program("proxy"));
-        assert_eq!(port.field("nodePort").owner(), FieldOwner::Nobody);
+        assert_eq!(port.field("port").owner(), FieldOwner::User);
+        assert_eq!(port.field("name").owner(), FieldOwner::Controller("proxy"));
+        assert_eq!(port.field("nodePort").owner(), FieldOwner::Unmanaged);
         let other = ports.entry(&json!({"port": 81, "protocol": "TCP"}));
-        assert_eq!(other.owner(), FieldOwner::Nobody);
+        assert_eq!(other.owner(), FieldOwner::Unmanaged);
         assert_eq!(
             writers.field("selector").field("app").owner(),
-            FieldOwner::Person
+            FieldOwner::User
         );
         let finalizers = writers.field("finalizers");
         assert_eq!(finalizers.list_keys(), Some(ListKeys::Values));
         assert_eq!(
             finalizers.entry(&json!("a")).owner(),
-            FieldOwner::Program("proxy")
+            FieldOwner::Controller("proxy")
         );
     }
 }

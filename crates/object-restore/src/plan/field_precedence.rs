@@ -9,12 +9,12 @@ pub(super) enum MergeSide {
 
 /// Returns the side that always wins for `path`, if any.
 ///
-/// `is_there` is whether the live object has the field, and `is_token` whether the object is a
+/// `is_present` is whether the live object has the field, and `is_token` whether the object is a
 /// ServiceAccount token Secret.
 pub(super) fn forced_side(
     path: &str,
     id: &ObjectId,
-    is_there: bool,
+    is_present: bool,
     is_token: bool,
 ) -> Option<MergeSide> {
     let is = |group: &str, kind: &str| id.is(group, kind);
@@ -43,7 +43,7 @@ pub(super) fn forced_side(
         "spec.claimRef" => is("", "PersistentVolume"),
         "spec.finalizers" => is("", "Namespace"),
         "spec.clusterIP" | "spec.clusterIPs" | "spec.healthCheckNodePort" => {
-            is("", "Service") && is_there
+            is("", "Service") && is_present
         }
         // Reverting this would rerun a finished sync.
         "operation" => is("argoproj.io", "Application"),

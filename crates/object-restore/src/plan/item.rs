@@ -9,7 +9,7 @@ pub enum ObjectAction {
     /// Reverts an existing object to its old content.
     Overwrite,
     Patch(Value),
-    LeaveOut(String),
+    Skip(String),
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -6,59 +6,63 @@
 //! released, and with reclaim policy `Delete` its disk is destroyed.
 //!
 //! - `build`, `item`, `options`, `object_id`: the plan, its entries and its inputs.
-//! - `order`, `dependencies`: creation order, and the objects that a workload requires.
-//! - `skipped`, `one_shot_requests`: objects that are not restored.
-//! - `metadata`, `kinds`, `services`, `database_bootstrap`: adjustments before creation.
-//! - `volumes`, `named_volumes`, `disk`: the data behind claims and volumes.
-//! - `paused_workloads`, `scalers`, `operators`: workloads that must wait for their data.
-//! - `existing`, `merge`, `field_managers`, `field_precedence`: reverting existing objects.
-//! - `ownership`: restoring `managedFields`.
-//! - `advice`, `gitops`: notes and warnings for the user.
-//! - `undo`, `undo_record`: undoing a restore.
+//! - `creation_order`, `pod_dependencies`: creation order, and the objects that a workload
+//!   requires.
+//! - `skip_rules`, `one_off_tasks`: objects that are not restored.
+//! - `strip_metadata`, `per_kind_edits`, `service_allocations`, `strip_database_bootstrap`:
+//!   adjustments before creation.
+//! - `pvc_data_recovery`, `requested_volumes`, `disk_identity`: the data behind claims and volumes.
+//! - `paused_workloads`, `autoscalers`, `stateful_operators`: workloads that must wait for their
+//!   data.
+//! - `overwrite_policy`, `revert_fields`, `field_managers`, `field_precedence`: reverting existing
+//!   objects.
+//! - `restore_managed_fields`: restoring `managedFields`.
+//! - `user_hints`, `gitops_warnings`: notes and warnings for the user.
+//! - `undo_change`, `undo_record`: undoing a restore.
 
-mod advice;
+mod autoscalers;
 mod build;
-mod database_bootstrap;
-mod dependencies;
-mod disk;
-mod existing;
+mod creation_order;
+mod disk_identity;
 mod field_managers;
 mod field_precedence;
-mod gitops;
+mod gitops_warnings;
 mod item;
-mod kinds;
-mod merge;
-mod metadata;
-mod named_volumes;
 mod object_id;
-mod one_shot_requests;
-mod operators;
+mod one_off_tasks;
 mod options;
-mod order;
-mod ownership;
+mod overwrite_policy;
 mod paused_workloads;
-mod scalers;
-mod services;
-mod skipped;
+mod per_kind_edits;
+mod pod_dependencies;
+mod pvc_data_recovery;
+mod requested_volumes;
+mod restore_managed_fields;
+mod revert_fields;
+mod service_allocations;
+mod skip_rules;
+mod stateful_operators;
+mod strip_database_bootstrap;
+mod strip_metadata;
 #[cfg(test)]
 mod tests;
-mod undo;
+mod undo_change;
 mod undo_record;
-mod volumes;
+mod user_hints;
 
 pub use build::{ObjectRestorePlan, build_restore_plan, strip_server_fields};
-pub use dependencies::required_objects;
-pub use existing::OverwritePolicy;
-pub use gitops::{GitOpsWarning, gitops_warnings};
+pub use gitops_warnings::{GitOpsWarning, gitops_warnings};
 pub use item::{ObjectAction, PlanItem};
-pub use kinds::service_account_patch;
-pub use merge::{RevertedObject, UnrevertedField};
 pub use object_id::{ObjectId, str_at};
 pub use options::ObjectRestoreOptions;
-pub use ownership::{merge_old_managers, reassign_applied_fields};
-pub use services::drop_conflicting_allocation;
-pub use undo::undo_change;
+pub use overwrite_policy::OverwritePolicy;
+pub use per_kind_edits::service_account_patch;
+pub use pod_dependencies::required_objects;
+pub use pvc_data_recovery::{possibly_retained_volumes, uses_claim};
+pub use restore_managed_fields::{merge_old_managers, reassign_applied_fields};
+pub use revert_fields::{FieldRevertResult, UnrevertedField};
+pub use service_allocations::drop_conflicting_allocation;
+pub use undo_change::undo_change;
 pub use undo_record::{UndoConflict, UndoRecord};
-pub use volumes::{possibly_retained_volumes, uses_claim};
 #[cfg(feature = "kubernetes")]
-pub(crate) use {metadata::remove_annotations, object_id::array_items};
+pub(crate) use {object_id::array_items, strip_metadata::remove_annotations};

@@ -7,7 +7,7 @@ pub struct ObjectRestoreOptions {
     /// Revert existing objects to their old content.
     pub overwrite: bool,
     /// With `overwrite`, also revert fields that controllers own.
-    pub whole: bool,
+    pub overwrite_all: bool,
     /// Kinds or groups to restore although they are skipped by default.
     pub include: Vec<String>,
     /// Names of PersistentVolumes to restore without a claim.
@@ -18,8 +18,8 @@ pub struct ObjectRestoreOptions {
 
 impl ObjectRestoreOptions {
     pub(super) fn includes(&self, id: &ObjectId) -> bool {
-        self.include.iter().any(|wanted| {
-            wanted.eq_ignore_ascii_case(&id.kind) || wanted.eq_ignore_ascii_case(&id.group)
-        })
+        self.include
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(&id.kind) || name.eq_ignore_ascii_case(&id.group))
     }
 }

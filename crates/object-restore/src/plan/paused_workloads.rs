@@ -1,9 +1,9 @@
 //! Pauses workloads whose volumes lack their data, because a database would initialize itself on an
 //! empty disk.
 
-use super::kinds;
-use super::scalers;
-use super::volumes::{VolumeInventory, VolumeOutcome, first_used_claim, used_claims};
+use super::autoscalers;
+use super::per_kind_edits;
+use super::pvc_data_recovery::{VolumeInventory, VolumeOutcome, first_used_claim, used_claims};
 use crate::plan::object_id::{ObjectId, str_at};
 use crate::plan::options::ObjectRestoreOptions;
 use serde_json::{Value, json};
@@ -38,16 +38,16 @@ pub(super) enum WorkloadStart {
 
 impl UnavailableClaims {
     pub(super) fn new(
-        fates: &BTreeMap<ObjectId, VolumeOutcome>,
+        outcomes: &BTreeMap<ObjectId, VolumeOutcome>,
         live: &BTreeMap<ObjectId, Value>,
         volumes: &VolumeInventory<'_>,
     ) -> Self {
-        let mut held = UnavailableClaims::default();
-        for (id, fate) in fates {
+        let mut claims = UnavailableClaims::default();
+        for (id, outcome) in outcomes {
             let name = (id.namespace.clone(), id.name.clone());
-            match fate {
-                VolumeOutcome::Empty(_) => held.empty.insert(name),
-                VolumeOutcome::Waits { .. } => held.waiting.insert(name),
+            match outcome {
+                VolumeOutcome::Empty(_) => claims.empty.insert(name),
+                VolumeOutcome::Blocked { .. } => claims.waiting.insert(name),
                 _ => false,
             };
         }
@@ -61,16 +61,16 @@ impl UnavailableClaims {
             };
             let name = (claim.namespace.clone(), claim.name.clone());
             match live.get(&claim) {
-                None if !fates.contains_key(&claim) => held.absent.insert(name),
-                Some(now)
-                    if str_at(now, "/spec/volumeName") != str_at(volume, "/metadata/name") =>
+                None if !outcomes.contains_key(&claim) => claims.absent.insert(name),
+                Some(current)
+                    if str_at(current, "/spec/volumeName") != str_at(volume, "/metadata/name") =>
                 {
-                    held.replaced.insert(name)
+                    claims.replaced.insert(name)
                 }
                 _ => false,
             };
         }
-        held
+        claims
     }
 
     pub(super) fn without_data(&self) -> ClaimSet {
@@ -83,7 +83,7 @@ impl UnavailableClaims {
         if id.kind != "StatefulSet" || claims.is_empty() {
             return None;
         }
-        let (why, back) = match claims.as_slice() {
+        let (reason, action) = match claims.as_slice() {
             [claim] => (
                 format!(
                     "PVC {} does not exist and would be recreated empty",
@@ -103,24 +103,24 @@ impl UnavailableClaims {
             .args(claims.iter().map(|claim| format!("pvc/{claim}")))
             .option("-n", &id.namespace)
             .flag("--yes");
-        Some((why, format!("{back} ({command})")))
+        Some((reason, format!("{action} ({command})")))
     }
 
     /// Returns a reason not to revert a StatefulSet if that would add pods on empty disks.
     pub(super) fn scale_up_blocker(
         &self,
         object: &Value,
-        now: &Value,
+        current: &Value,
         id: &ObjectId,
     ) -> Option<String> {
         let replicas = |set: &Value| set.pointer("/spec/replicas").and_then(Value::as_i64);
-        let is_more = replicas(object).unwrap_or(1) > replicas(now).unwrap_or(1);
-        if !is_more {
+        let scales_up = replicas(object).unwrap_or(1) > replicas(current).unwrap_or(1);
+        if !scales_up {
             return None;
         }
-        if let Some((why, first)) = self.describe_absent_claims(object, id) {
+        if let Some((reason, remedy)) = self.describe_absent_claims(object, id) {
             return Some(format!(
-                "cannot scale up because {why}. {first}, then run this command again"
+                "cannot scale up because {reason}. {remedy}, then run this command again"
             ));
         }
         let claim = first_used_claim(object, id, &self.replaced)?;
@@ -139,10 +139,10 @@ impl UnavailableClaims {
         &self,
         object: &mut Value,
         id: &ObjectId,
-        wishes: &ObjectRestoreOptions,
+        options: &ObjectRestoreOptions,
     ) -> WorkloadStart {
         let find = |claims| first_used_claim(object, id, claims).map(str::to_string);
-        let (why, first) = if let Some(claim) = find(&self.empty) {
+        let (reason, remedy) = if let Some(claim) = find(&self.empty) {
             (
                 format!("PVC {claim} will be empty"),
                 "Restore the data".into(),
@@ -152,18 +152,18 @@ impl UnavailableClaims {
                 format!("the data for PVC {claim} has not been restored yet"),
                 "Follow the instructions for that PVC".into(),
             )
-        } else if let Some((why, first)) = self.describe_absent_claims(object, id) {
-            (why, first)
+        } else if let Some((reason, remedy)) = self.describe_absent_claims(object, id) {
+            (reason, remedy)
         } else {
             return WorkloadStart::Now;
         };
-        match kinds::stop_workload(object, id) {
-            kinds::WorkloadStop::By(start) => WorkloadStart::Later(Some(format!(
-                "will not be started because {why}. {first}, then start the workload with: {start}"
+        match per_kind_edits::stop_workload(object, id) {
+            per_kind_edits::WorkloadStop::Stopped(start) => WorkloadStart::Later(Some(format!(
+                "will not be started because {reason}. {remedy}, then start the workload with: {start}"
             ))),
-            kinds::WorkloadStop::Before => WorkloadStart::Later(None),
-            kinds::WorkloadStop::Cannot if wishes.includes(id) => WorkloadStart::Now,
-            kinds::WorkloadStop::Cannot => WorkloadStart::Never(why),
+            per_kind_edits::WorkloadStop::AlreadyStopped => WorkloadStart::Later(None),
+            per_kind_edits::WorkloadStop::Unsupported if options.includes(id) => WorkloadStart::Now,
+            per_kind_edits::WorkloadStop::Unsupported => WorkloadStart::Never(reason),
         }
     }
 }
@@ -174,18 +174,18 @@ pub(super) fn autoscalers_to_pause(
     workload: &ObjectId,
     live: &BTreeMap<ObjectId, Value>,
 ) -> Vec<(ObjectId, Value, Value, String)> {
-    let of_workload = live
+    let autoscalers = live
         .iter()
-        .filter(|(id, scaler)| scalers::scale_target(scaler, id).as_ref() == Some(workload));
-    let held = of_workload.filter_map(|(id, scaler)| {
-        let (patch, end) = scalers::pause_patch(scaler, id)?;
-        let named = json!({
+        .filter(|(id, scaler)| autoscalers::scale_target(scaler, id).as_ref() == Some(workload));
+    let patches = autoscalers.filter_map(|(id, scaler)| {
+        let (patch, resume) = autoscalers::pause_patch(scaler, id)?;
+        let stub = json!({
             "apiVersion": scaler.get("apiVersion"), "kind": id.kind,
             "metadata": {"name": id.name, "namespace": id.namespace},
         });
-        Some((id.clone(), named, patch, end))
+        Some((id.clone(), stub, patch, resume))
     });
-    held.collect()
+    patches.collect()
 }
 
 /// Returns the claims that are bound to a different volume than at the restore point.
@@ -194,10 +194,13 @@ pub(super) fn rebound_claims(past: &[Value], live: &BTreeMap<ObjectId, Value>) -
         .iter()
         .map(|object| (ObjectId::from_object(object), object));
     let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));
-    let moved = claims.filter(|(id, claim)| {
+    let rebound = claims.filter(|(id, claim)| {
         let volume = |claim| str_at(claim, "/spec/volumeName");
-        let then = volume(claim);
-        !then.is_empty() && live.get(id).is_some_and(|now| volume(now) != then)
+        let old_volume = volume(claim);
+        !old_volume.is_empty()
+            && live
+                .get(id)
+                .is_some_and(|current| volume(current) != old_volume)
     });
-    moved.map(|(id, _)| (id.namespace, id.name)).collect()
+    rebound.map(|(id, _)| (id.namespace, id.name)).collect()
 }

@@ -49,12 +49,12 @@ fn planned(past: &[Value], live: &[Value], include: &[&str], overwrite: bool) ->
         .iter()
         .map(|one| (ObjectId::from_object(one), one.clone()))
         .collect();
-    let wishes = ObjectRestoreOptions {
+    let options = ObjectRestoreOptions {
         overwrite,
         include: include.iter().map(ToString::to_string).collect(),
         ..ObjectRestoreOptions::default()
     };
-    build_restore_plan(past.to_vec(), &live, &wishes)
+    build_restore_plan(past.to_vec(), &live, &options)
 }
 
 fn item<'p>(plan: &'p ObjectRestorePlan, kind: &str) -> &'p PlanItem {
@@ -62,7 +62,7 @@ fn item<'p>(plan: &'p ObjectRestorePlan, kind: &str) -> &'p PlanItem {
 }
 
 fn is_left_out(item: &PlanItem) -> bool {
-    matches!(item.action, ObjectAction::LeaveOut(_))
+    matches!(item.action, ObjectAction::Skip(_))
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn recreated_claim_is_never_overwritten() {
         true,
     );
     let claim = item(&plan, "PersistentVolumeClaim");
-    assert_eq!(claim.action, ObjectAction::LeaveOut("unchanged".into()));
+    assert_eq!(claim.action, ObjectAction::Skip("unchanged".into()));
 }
 
 #[test]
@@ -360,12 +360,12 @@ fn no_scale_up_on_recreated_claim() {
 fn disk_of_terminating_volume_is_retained() {
     let mut going = volume("Delete");
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    let wishes = ObjectRestoreOptions {
+    let options = ObjectRestoreOptions {
         volumes: vec!["pv-1".into()],
         ..ObjectRestoreOptions::default()
     };
     let live = BTreeMap::from([(ObjectId::from_object(&going), going)]);
-    let plan = build_restore_plan(vec![volume("Delete")], &live, &wishes);
+    let plan = build_restore_plan(vec![volume("Delete")], &live, &options);
     let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     assert_eq!(
         item(&plan, "PersistentVolume").action,

@@ -1,6 +1,6 @@
 //! Records a write to an object so that it can be undone if nobody has changed the object since.
 
-use super::order::creation_rank;
+use super::creation_order::creation_rank;
 use crate::plan::object_id::{ObjectId, str_at};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};

@@ -4,25 +4,25 @@ use crate::store::StoreError;
 
 /// The outcome of attempting an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PermissionOutcome {
-    Possible,
-    Refused,
+pub enum PermissionTestResult {
+    Allowed,
+    Denied,
     /// The request failed for a reason other than permissions.
     Unknown(String),
 }
 
-impl PermissionOutcome {
+impl PermissionTestResult {
     pub(crate) fn from_result<T>(result: &Result<T, StoreError>) -> Self {
         match result {
-            Ok(_) => PermissionOutcome::Possible,
-            Err(StoreError::Refused { .. }) => PermissionOutcome::Refused,
-            Err(error) => PermissionOutcome::Unknown(error.to_string()),
+            Ok(_) => PermissionTestResult::Allowed,
+            Err(StoreError::Refused { .. }) => PermissionTestResult::Denied,
+            Err(error) => PermissionTestResult::Unknown(error.to_string()),
         }
     }
 
     /// An unknown outcome counts as permitted.
     fn is_refused(&self) -> bool {
-        *self == PermissionOutcome::Refused
+        *self == PermissionTestResult::Denied
     }
 }
 
@@ -30,17 +30,17 @@ impl PermissionOutcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CredentialAudit {
     /// An overwrite without `If-None-Match`.
-    pub overwrites: PermissionOutcome,
-    pub removes: PermissionOutcome,
+    pub overwrites: PermissionTestResult,
+    pub removes: PermissionTestResult,
     /// `None` if the store is not versioned.
-    pub removes_versions: Option<PermissionOutcome>,
+    pub removes_versions: Option<PermissionTestResult>,
     /// `None` if the store does not support or enforce object locks.
-    pub ends_locks: Option<PermissionOutcome>,
+    pub bypasses_locks: Option<PermissionTestResult>,
 }
 
 /// The worst damage that stolen credentials can cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WorstCaseDamage {
+pub enum StolenCredentialImpact {
     /// Backups can only be added.
     None,
     /// Backups can be deleted or overwritten, but older versions remain recoverable.
@@ -50,14 +50,14 @@ pub enum WorstCaseDamage {
 
 impl CredentialAudit {
     #[must_use]
-    pub fn worst_case(&self) -> WorstCaseDamage {
+    pub fn worst_case(&self) -> StolenCredentialImpact {
         let removes_versions = self.removes_versions.as_ref();
         let can_only_add = self.overwrites.is_refused() && self.removes.is_refused();
-        match removes_versions.map(PermissionOutcome::is_refused) {
-            Some(false) => WorstCaseDamage::Destroyed,
-            _ if can_only_add => WorstCaseDamage::None,
-            Some(true) => WorstCaseDamage::Hidden,
-            None => WorstCaseDamage::Destroyed,
+        match removes_versions.map(PermissionTestResult::is_refused) {
+            Some(false) => StolenCredentialImpact::Destroyed,
+            _ if can_only_add => StolenCredentialImpact::None,
+            Some(true) => StolenCredentialImpact::Hidden,
+            None => StolenCredentialImpact::Destroyed,
         }
     }
 }
@@ -68,35 +68,41 @@ mod tests {
 
     #[test]
     fn backups_are_safe_only_if_destruction_is_denied() {
-        use PermissionOutcome::{Possible, Refused};
-        let unknown = || PermissionOutcome::Unknown("no answer".into());
+        use PermissionTestResult::{Allowed, Denied};
+        let unknown = || PermissionTestResult::Unknown("no answer".into());
         let harm = |overwrites, removes, removes_versions| {
-            let theft = CredentialAudit {
+            let audit = CredentialAudit {
                 overwrites,
                 removes,
                 removes_versions,
-                ends_locks: None,
+                bypasses_locks: None,
             };
-            theft.worst_case()
+            audit.worst_case()
         };
-        assert_eq!(harm(Refused, Refused, None), WorstCaseDamage::None);
+        assert_eq!(harm(Denied, Denied, None), StolenCredentialImpact::None);
         assert_eq!(
-            harm(Refused, Refused, Some(Possible)),
-            WorstCaseDamage::Destroyed
-        );
-        assert_eq!(harm(Possible, Refused, None), WorstCaseDamage::Destroyed);
-        assert_eq!(harm(Refused, unknown(), None), WorstCaseDamage::Destroyed);
-        assert_eq!(
-            harm(Possible, Possible, Some(Refused)),
-            WorstCaseDamage::Hidden
+            harm(Denied, Denied, Some(Allowed)),
+            StolenCredentialImpact::Destroyed
         );
         assert_eq!(
-            harm(Possible, Possible, Some(Possible)),
-            WorstCaseDamage::Destroyed
+            harm(Allowed, Denied, None),
+            StolenCredentialImpact::Destroyed
         );
         assert_eq!(
-            harm(Possible, Refused, Some(unknown())),
-            WorstCaseDamage::Destroyed
+            harm(Denied, unknown(), None),
+            StolenCredentialImpact::Destroyed
+        );
+        assert_eq!(
+            harm(Allowed, Allowed, Some(Denied)),
+            StolenCredentialImpact::Hidden
+        );
+        assert_eq!(
+            harm(Allowed, Allowed, Some(Allowed)),
+            StolenCredentialImpact::Destroyed
+        );
+        assert_eq!(
+            harm(Allowed, Denied, Some(unknown())),
+            StolenCredentialImpact::Destroyed
         );
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::catalog::creation_times::{estimate_creation_times, upload_time_if_name_is_ahead};
 use crate::catalog::filter::OffsiteFilter;
-use crate::format::{CompanionObject, OffsiteKey, OffsiteObjectKind};
+use crate::format::{OffsiteObjectKey, OffsiteObjectKind, SidecarObjectKind};
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
 use repository::directory::format_backup_name;
@@ -14,12 +14,12 @@ pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 /// An off-site backup, as described by a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsiteBackup {
-    pub key: OffsiteKey,
+    pub key: OffsiteObjectKey,
     /// The name of the backup.
     pub backup: String,
     pub revision: i64,
     /// The creation time, formatted as a backup name.
-    pub made: String,
+    pub created: String,
     /// The upload time, if the backup's name is in the future.
     pub arrived_at: Option<Timestamp>,
     /// The size of the manifest.
@@ -36,7 +36,7 @@ pub struct OffsiteListing {
     /// Newest first.
     pub copies: Vec<OffsiteBackup>,
     /// Manifests that are absent although their pack references exist.
-    pub missing: BTreeSet<OffsiteKey>,
+    pub missing: BTreeSet<OffsiteObjectKey>,
 }
 
 /// Lists the backups in a store, newest first.
@@ -57,24 +57,24 @@ pub fn list_backups_and_missing(
     let mut marked = BTreeSet::new();
     for dir in whose.manifest_dirs(store)? {
         for object in store.list(&dir)? {
-            marked.extend(CompanionObject::Damaged.parse_subject(&object.name));
-            missing.extend(CompanionObject::Needs.parse_subject(&object.name));
-            if let Ok(key) = object.name.parse::<OffsiteKey>() {
+            marked.extend(SidecarObjectKind::Corrupt.parse_subject(&object.name));
+            missing.extend(SidecarObjectKind::References.parse_subject(&object.name));
+            if let Ok(key) = object.name.parse::<OffsiteObjectKey>() {
                 found.push((key, object));
             }
         }
     }
     let written = found.iter().map(|(key, object)| (key, object.written_at));
-    let made = estimate_creation_times(written, Timestamp::now());
+    let created = estimate_creation_times(written, Timestamp::now());
     let copies = found.iter().filter_map(|(key, object)| {
         let OffsiteObjectKind::Manifest { backup, revision } = key.kind.clone() else {
             return None;
         };
-        let made = made.get(key)?.clone();
+        let created = created.get(key)?.clone();
         Some(OffsiteBackup {
             arrived_at: upload_time_if_name_is_ahead(&backup, object.written_at)
-                .filter(|at| format_backup_name(*at) == made),
-            made,
+                .filter(|at| format_backup_name(*at) == created),
+            created,
             bytes: object.bytes,
             member: None,
             cluster: None,
@@ -85,7 +85,7 @@ pub fn list_backups_and_missing(
         })
     });
     let mut copies: Vec<_> = copies.collect();
-    copies.sort_by(|a, b| (&b.made, &b.backup, &b.key).cmp(&(&a.made, &a.backup, &a.key)));
+    copies.sort_by(|a, b| (&b.created, &b.backup, &b.key).cmp(&(&a.created, &a.backup, &a.key)));
     for copy in &copies {
         missing.remove(&copy.key);
     }

@@ -34,7 +34,7 @@ pub fn group_by_cluster_backup(copies: Vec<OffsiteBackup>) -> Vec<Vec<OffsiteBac
 fn is_duplicate(copy: &OffsiteBackup, backup: &[OffsiteBackup]) -> bool {
     let id = |copy: &OffsiteBackup| {
         (
-            copy.key.holder.node.clone(),
+            copy.key.lineage.node.clone(),
             copy.backup.clone(),
             copy.revision,
         )
@@ -49,24 +49,24 @@ pub fn final_backup_of_incarnation<'c>(
     copy: &OffsiteBackup,
     last: &[&'c OffsiteBackup],
 ) -> Option<&'c OffsiteBackup> {
-    let holder = &copy.key.holder;
+    let lineage = &copy.key.lineage;
     let of_node = last.iter().filter(|last| {
-        let other = &last.key.holder;
-        (other.cluster, &other.node) == (holder.cluster, &holder.node)
+        let other = &last.key.lineage;
+        (other.cluster, &other.node) == (lineage.cluster, &lineage.node)
     });
     let after = of_node.filter(|last| last.backup >= copy.backup);
     after.min_by_key(|last| &last.backup).copied()
 }
 
 fn belongs_to_group(copy: &OffsiteBackup, backup: &[OffsiteBackup]) -> bool {
-    let time = |copy: &OffsiteBackup| parse_backup_time(&copy.made);
+    let time = |copy: &OffsiteBackup| parse_backup_time(&copy.created);
     let apart = backup.first().and_then(time).zip(time(copy));
-    let node = &copy.key.holder.node;
+    let node = &copy.key.lineage.node;
     apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= GROUP_WINDOW)
         && backup.iter().all(|other| {
             // Independent servers with default addresses have the same IDs.
             let is_same_member = copy.member.is_some() && other.member == copy.member;
-            other.key.holder.node != *node
+            other.key.lineage.node != *node
                 && !is_same_member
                 && !is_other_cluster(copy, other)
                 && can_share_history(other.revision, copy.revision)
@@ -77,7 +77,7 @@ fn belongs_to_group(copy: &OffsiteBackup, backup: &[OffsiteBackup]) -> bool {
 #[must_use]
 pub fn is_other_cluster(one: &OffsiteBackup, other: &OffsiteBackup) -> bool {
     let known = one.cluster.as_ref().zip(other.cluster.as_ref());
-    one.key.holder.cluster != other.key.holder.cluster
+    one.key.lineage.cluster != other.key.lineage.cluster
         || known.is_some_and(|(one, other)| one != other)
 }
 
@@ -92,15 +92,15 @@ pub(crate) fn can_share_history(newer: i64, older: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{LineageId, OffsiteKey, OffsiteObjectKind};
+    use crate::format::{OffsiteObjectKey, OffsiteObjectKind, UploadLineageId};
 
     fn copy(node: &str, cluster: u64, backup: &str) -> OffsiteBackup {
         let revision = 7;
-        let mut key: OffsiteKey = "lifeboat1/h/manifest/0000000000000001/n-0000000000000001/20270102T150405Z/2026-12-21_030000-r7.age"
+        let mut key: OffsiteObjectKey = "lifeboat1/h/manifest/0000000000000001/n-0000000000000001/20270102T150405Z/2026-12-21_030000-r7.age"
             .parse()
             .unwrap();
-        key.holder.node = node.into();
-        key.holder.cluster = cluster;
+        key.lineage.node = node.into();
+        key.lineage.cluster = cluster;
         key.kind = OffsiteObjectKind::Manifest {
             backup: backup.into(),
             revision,
@@ -109,7 +109,7 @@ mod tests {
             key,
             backup: backup.into(),
             revision,
-            made: backup.into(),
+            created: backup.into(),
             bytes: 1,
             is_marked: false,
             arrived_at: None,
@@ -135,7 +135,7 @@ mod tests {
         let copies = all.map(|(node, cluster, name)| copy(node, cluster, name));
         let backups = group_by_cluster_backup(copies.to_vec());
         let nodes = backups.iter().map(|backup| {
-            let nodes = backup.iter().map(|copy| copy.key.holder.node.as_str());
+            let nodes = backup.iter().map(|copy| copy.key.lineage.node.as_str());
             nodes.collect::<String>()
         });
         assert_eq!(nodes.collect::<Vec<_>>(), ["acb", "x", "ba", "c", "c"]);
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn backups_up_to_a_final_backup_are_of_previous_cluster() {
         let mut end = copy("a", 1, "2026-12-21_040000");
-        end.key.holder.lineage = LineageId::for_final_backup(1, "a", &end.backup, "");
+        end.key.lineage.id = UploadLineageId::for_final_backup(1, "a", &end.backup, "");
         let last = [&end];
         let ended = |node, cluster, name| {
             let found = final_backup_of_incarnation(&copy(node, cluster, name), &last);

@@ -1,6 +1,6 @@
 //! Determines when off-site backups were taken, correcting names that a wrong clock produced.
 
-use crate::format::{Lineage, OffsiteKey, OffsiteObjectKind};
+use crate::format::{OffsiteObjectKey, OffsiteObjectKind, UploadLineage};
 use jiff::{SignedDuration, Timestamp};
 use repository::directory::format_backup_name;
 use std::collections::BTreeMap;
@@ -30,16 +30,17 @@ pub(crate) fn upload_time_if_name_is_ahead(
 /// A directory on the node shares its wrong clock. But a node's backup names always increase, so no
 /// backup was taken after one with a later name, or in the future.
 pub(crate) fn estimate_creation_times<'k>(
-    manifests: impl IntoIterator<Item = (&'k OffsiteKey, Option<Timestamp>)>,
+    manifests: impl IntoIterator<Item = (&'k OffsiteObjectKey, Option<Timestamp>)>,
     now: Timestamp,
-) -> BTreeMap<&'k OffsiteKey, String> {
-    let mut lineages: BTreeMap<&Lineage, Vec<(&String, &OffsiteKey, String)>> = BTreeMap::new();
+) -> BTreeMap<&'k OffsiteObjectKey, String> {
+    let mut lineages: BTreeMap<&UploadLineage, Vec<(&String, &OffsiteObjectKey, String)>> =
+        BTreeMap::new();
     for (key, written_at) in manifests {
         if let OffsiteObjectKind::Manifest { backup, .. } = &key.kind {
-            let made = upload_time_if_name_is_ahead(backup, written_at)
+            let created = upload_time_if_name_is_ahead(backup, written_at)
                 .map_or_else(|| backup.clone(), format_backup_name);
-            let of_lineage = lineages.entry(&key.holder).or_default();
-            of_lineage.push((backup, key, made));
+            let of_lineage = lineages.entry(&key.lineage).or_default();
+            of_lineage.push((backup, key, created));
         }
     }
     let now = format_backup_name(now.checked_add(MAX_CLOCK_LEAD).unwrap_or(Timestamp::MAX));
@@ -47,15 +48,15 @@ pub(crate) fn estimate_creation_times<'k>(
     for mut of_lineage in lineages.into_values() {
         of_lineage.sort_unstable();
         let mut next: Option<&String> = None;
-        for (_, _, made) in of_lineage.iter_mut().rev() {
-            if let Some(next) = next.filter(|next| *made > now && **next < *made) {
-                made.clone_from(next);
+        for (_, _, created) in of_lineage.iter_mut().rev() {
+            if let Some(next) = next.filter(|next| *created > now && **next < *created) {
+                created.clone_from(next);
             }
-            next = Some(made);
+            next = Some(created);
         }
         let mut latest = String::new();
-        for (_, key, made) in of_lineage {
-            latest = latest.max(made);
+        for (_, key, created) in of_lineage {
+            latest = latest.max(created);
             all.insert(key, latest.clone());
         }
     }
@@ -84,17 +85,17 @@ mod tests {
     use super::*;
 
     /// Takes names and modification times, oldest first.
-    fn made(copies: &[(&str, &str)], now: &str) -> Vec<String> {
+    fn created(copies: &[(&str, &str)], now: &str) -> Vec<String> {
         let key = |(name, _): &(&str, &str)| {
             let name = format!(
                 "h/manifest/0000000000000001/n-0000000000000001/20290102T150405Z/{name}-r7.age"
             );
-            OffsiteKey::parse_relative(&name).unwrap()
+            OffsiteObjectKey::parse_relative(&name).unwrap()
         };
         let keys: Vec<_> = copies.iter().map(key).collect();
         let times = copies.iter().map(|(_, at)| at.parse().ok());
-        let made = estimate_creation_times(keys.iter().zip(times), now.parse().unwrap());
-        keys.iter().map(|key| made[key].clone()).collect()
+        let created = estimate_creation_times(keys.iter().zip(times), now.parse().unwrap());
+        keys.iter().map(|key| created[key].clone()).collect()
     }
 
     #[test]
@@ -108,7 +109,7 @@ mod tests {
             ("2027-11-03_100002", "2026-11-05T11:00:00Z"),
         ];
         assert_eq!(
-            made(&ahead, "2026-11-05T12:00:00Z"),
+            created(&ahead, "2026-11-05T12:00:00Z"),
             [
                 "2026-11-02_090000",
                 "2026-11-04_110000",
@@ -116,7 +117,7 @@ mod tests {
                 "2026-11-05_110000"
             ]
         );
-        assert!(made(&ahead, "2027-12-01T12:00:00Z").is_sorted());
+        assert!(created(&ahead, "2027-12-01T12:00:00Z").is_sorted());
         // The clock was a year behind.
         let behind = [
             right,
@@ -124,7 +125,7 @@ mod tests {
             ("2026-11-02_090002", "2025-11-05T10:00:00Z"),
         ];
         assert_eq!(
-            made(&behind, "2026-11-05T12:00:00Z"),
+            created(&behind, "2026-11-05T12:00:00Z"),
             [right.0, right.0, right.0]
         );
     }

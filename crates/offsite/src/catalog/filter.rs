@@ -1,7 +1,7 @@
 //! Filters off-site backups by node and cluster, without listing a whole destination, which may
 //! hold the backups of a thousand nodes.
 
-use crate::format::{Lineage, ROOT, RetentionClass};
+use crate::format::{ROOT, RetentionClass, UploadLineage};
 use crate::store::{Store, StoreError};
 use std::collections::BTreeSet;
 
@@ -14,9 +14,11 @@ pub struct OffsiteFilter<'w> {
 
 impl OffsiteFilter<'_> {
     #[must_use]
-    pub fn matches(&self, holder: &Lineage) -> bool {
-        self.node.is_none_or(|node| node == holder.node)
-            && self.cluster.is_none_or(|cluster| cluster == holder.cluster)
+    pub fn matches(&self, lineage: &UploadLineage) -> bool {
+        self.node.is_none_or(|node| node == lineage.node)
+            && self
+                .cluster
+                .is_none_or(|cluster| cluster == lineage.cluster)
     }
 
     /// Returns directories that contain all matching manifests, and possibly others.

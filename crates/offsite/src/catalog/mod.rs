@@ -7,5 +7,5 @@ pub mod backups;
 pub mod cluster_backups;
 pub(crate) mod creation_times;
 pub mod filter;
-pub mod listing;
 pub mod restorability;
+pub mod restorability_report;

@@ -2,9 +2,10 @@
 
 use crate::catalog::backups::{MAX_MANIFEST_BYTES, OffsiteBackup};
 use crate::format::{
-    CompanionObject, Lineage, ObjectLoss, OffsiteKey, PackReferences, ROOT, short_sha256,
+    ObjectLossKind, OffsiteObjectKey, PackReferences, ROOT, SidecarObjectKind, UploadLineage,
+    short_sha256,
 };
-use crate::remote_packs::PackListing;
+use crate::pack_listing::PackListing;
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ pub enum Restorability {
         /// never scrubbed.
         read_at: Option<Timestamp>,
     },
-    Lost(ObjectLoss),
+    Lost(ObjectLossKind),
     /// An older version uploaded the backup, or the credentials cannot read.
     Unknown,
 }
@@ -36,14 +37,14 @@ pub fn check_restorability(
     store: &dyn Store,
     copies: &mut [OffsiteBackup],
 ) -> Result<Vec<Restorability>, StoreError> {
-    let mut lineages: BTreeMap<(&Lineage, Option<Timestamp>), Vec<&OffsiteBackup>> =
+    let mut lineages: BTreeMap<(&UploadLineage, Option<Timestamp>), Vec<&OffsiteBackup>> =
         BTreeMap::new();
     for copy in copies.iter() {
         // The final backup of a previous cluster is uploaded without state, so its pack references
         // cover only itself.
         let alone = copy.key.is_final_backup().then_some(copy.key.expires);
         lineages
-            .entry((&copy.key.holder, alone))
+            .entry((&copy.key.lineage, alone))
             .or_default()
             .push(copy);
     }
@@ -51,22 +52,22 @@ pub fn check_restorability(
         return Ok(vec![Restorability::Unknown; copies.len()]);
     }
     let (mut known, mut origins) = (BTreeMap::new(), BTreeMap::new());
-    for ((holder, _), copies) in lineages {
+    for ((lineage, _), copies) in lineages {
         let Some(needs) = load_lineage_references(store, &copies) else {
             continue;
         };
         origins.insert(
-            holder.clone(),
+            lineage.clone(),
             (needs.member.clone(), needs.cluster.clone()),
         );
         let first = copies.iter().map(|copy| copy.key.expires).min();
-        let stored = PackListing::load(store, holder, first.unwrap_or_default())?;
+        let stored = PackListing::load(store, lineage, first.unwrap_or_default())?;
         let readable = recheck_lost_packs(store, &needs, &stored);
         for copy in copies {
             let manifest = copy.key.relative_name();
             let is_marked = copy.is_marked && !is_manifest_intact(store, &needs, &manifest);
             if is_marked || needs.is_manifest_corrupt(&manifest, copy.bytes) {
-                known.insert(&copy.key, Restorability::Lost(ObjectLoss::Damaged));
+                known.insert(&copy.key, Restorability::Lost(ObjectLossKind::Damaged));
                 continue;
             }
             let found = needs.packs_for(&manifest);
@@ -94,7 +95,7 @@ pub fn check_restorability(
     }
     let of = |copy: &OffsiteBackup| {
         if PackReferences::is_truncated(copy.bytes) {
-            Some(Restorability::Lost(ObjectLoss::Damaged))
+            Some(Restorability::Lost(ObjectLossKind::Damaged))
         } else {
             known.get(&copy.key).copied()
         }
@@ -104,7 +105,7 @@ pub fn check_restorability(
         .map(|copy| of(copy).unwrap_or(Restorability::Unknown))
         .collect();
     for copy in copies {
-        if let Some((member, cluster)) = origins.get(&copy.key.holder) {
+        if let Some((member, cluster)) = origins.get(&copy.key.lineage) {
             copy.member.clone_from(member);
             copy.cluster.clone_from(cluster);
         }
@@ -169,9 +170,9 @@ pub(crate) fn load_lineage_references(
 /// Reads the pack references stored next to a manifest. Returns `None` if they are invalid.
 pub(crate) fn load_pack_references(
     store: &dyn Store,
-    manifest: &OffsiteKey,
+    manifest: &OffsiteObjectKey,
 ) -> Result<Option<PackReferences>, StoreError> {
-    let name = CompanionObject::Needs.name(&manifest.to_string());
+    let name = SidecarObjectKind::References.name(&manifest.to_string());
     let packed = store.get(&name, MAX_NEEDS_BYTES)?;
     Ok(decompress(&packed).and_then(|json| PackReferences::from_json(&json)))
 }

@@ -3,13 +3,13 @@
 
 use crate::catalog::backups::{MAX_MANIFEST_BYTES, OffsiteBackup};
 use crate::download::error::FetchError;
-use crate::download::incoming_file::{IncomingFile, write_error};
+use crate::download::file_assembly::{IncomingFile, write_error};
 use crate::download::packs::{get_object, read_packs};
-use crate::encryption::{Identities, OffsiteDecodeError, decode_object};
+use crate::encryption::{AgeIdentities, OffsiteDecodeError, decode_object};
 use crate::format::{
-    CompanionObject, Manifest, ManifestPack, ObjectLoss, OffsiteKey, ROOT, from_hex,
+    Manifest, ManifestPack, ObjectLossKind, OffsiteObjectKey, ROOT, SidecarObjectKind, from_hex,
 };
-use crate::remote_packs::{PackListing, mark_corrupt};
+use crate::pack_listing::{PackListing, mark_corrupt};
 use crate::store::Store;
 use crate::upload_state::UnitHashKey;
 use disk::durable_file;
@@ -28,8 +28,8 @@ use text::hex::hex;
 /// Downloads, decrypts and authenticates a manifest. Marks it if it is corrupt.
 pub fn load_manifest(
     store: &dyn Store,
-    key: &OffsiteKey,
-    identities: Option<&Identities>,
+    key: &OffsiteObjectKey,
+    identities: Option<&AgeIdentities>,
     signer: Option<&str>,
 ) -> Result<Manifest, FetchError> {
     let manifest = match read_manifest(store, key, identities) {
@@ -66,12 +66,12 @@ pub fn load_manifest(
 pub(crate) fn load_manifest_and_unmark(
     store: &dyn Store,
     copy: &OffsiteBackup,
-    identities: Option<&Identities>,
+    identities: Option<&AgeIdentities>,
     signer: Option<&str>,
 ) -> Result<Manifest, FetchError> {
     let manifest = load_manifest(store, &copy.key, identities, signer)?;
     if copy.is_marked {
-        let _ = store.remove(&CompanionObject::Damaged.name(&copy.key.to_string()));
+        let _ = store.remove(&SidecarObjectKind::Corrupt.name(&copy.key.to_string()));
     }
     Ok(manifest)
 }
@@ -79,8 +79,8 @@ pub(crate) fn load_manifest_and_unmark(
 /// Returns the metadata of a backup, or `None` if its manifest cannot be read.
 pub fn load_metadata(
     store: &dyn Store,
-    key: &OffsiteKey,
-    identities: Option<&Identities>,
+    key: &OffsiteObjectKey,
+    identities: Option<&AgeIdentities>,
 ) -> Option<BackupMetadata> {
     if key.encrypted && identities.is_none() {
         return None;
@@ -91,8 +91,8 @@ pub fn load_metadata(
 
 fn read_manifest(
     store: &dyn Store,
-    key: &OffsiteKey,
-    identities: Option<&Identities>,
+    key: &OffsiteObjectKey,
+    identities: Option<&AgeIdentities>,
 ) -> Result<Manifest, FetchError> {
     let name = key.to_string();
     let object = get_object(store, &name, MAX_MANIFEST_BYTES)?;
@@ -112,7 +112,7 @@ fn read_manifest(
 pub fn fetch(
     store: &dyn Store,
     copy: &OffsiteBackup,
-    identities: Option<&Identities>,
+    identities: Option<&AgeIdentities>,
     signer: Option<&str>,
     dir: &Path,
     seen_revision: Option<i64>,
@@ -122,76 +122,84 @@ pub fn fetch(
     let head = &manifest.head;
     let name = copy.key.to_string();
     let record = BackupMetadata::from_json(head.record.as_bytes());
-    let record = record.map_err(|source| FetchError::Record {
+    let record = record.map_err(|source| FetchError::Metadata {
         name: name.clone(),
         source,
     })?;
-    if let Some(place) = find_earlier_download(dir, &copy.backup, &record) {
-        return Err(FetchError::Brought { place });
+    if let Some(path) = find_earlier_download(dir, &copy.backup, &record) {
+        return Err(FetchError::AlreadyDownloaded { path });
     }
     check_packs(store, copy, &head.packs)?;
-    let mut arrived = IncomingBackup::begin(dir, &copy.backup, record)?;
+    let mut staged = IncomingBackup::begin(dir, &copy.backup, record)?;
     let mut files = Vec::new();
     for file in &head.files {
-        if !arrived.record.sha256.contains_key(&file.name) || file.name == block_hashes::FILE {
+        if !staged.record.sha256.contains_key(&file.name) || file.name == block_hashes::FILE {
             return Err(FetchError::File {
                 name,
                 file: file.name.clone(),
             });
         }
-        let path = arrived.path(&file.name)?;
+        let path = staged.path(&file.name)?;
         files.push(IncomingFile::create(path, file.bytes)?);
     }
     let hash_key = UnitHashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
-    let take = |file: usize, unit: u64, bytes: &[u8]| match files.get(file) {
+    let write_units = |file: usize, unit: u64, bytes: &[u8]| match files.get(file) {
         Some(file) => file.write(unit, bytes),
         None => Ok(()),
     };
-    let sha256 = read_packs(store, &manifest, identities, monitor, &take, |arriving| {
-        let mut sha256 = BTreeMap::new();
-        for ((incoming, file), extents) in files.iter().zip(&head.files).zip(&manifest.extents) {
-            let is_snapshot = arrived.is_snapshot(&file.name);
-            let done = incoming.finish(hash_key, extents, is_snapshot, arriving)?;
-            if done.hash != file.hash {
-                return Err(FetchError::Content {
-                    file: file.name.clone(),
-                    found: done.hash,
-                    expected: file.hash.clone(),
-                });
+    let sha256 = read_packs(
+        store,
+        &manifest,
+        identities,
+        monitor,
+        &write_units,
+        |progress| {
+            let mut sha256 = BTreeMap::new();
+            for ((incoming, file), extents) in files.iter().zip(&head.files).zip(&manifest.extents)
+            {
+                let is_snapshot = staged.is_snapshot(&file.name);
+                let downloaded = incoming.finish(hash_key, extents, is_snapshot, progress)?;
+                if downloaded.hash != file.hash {
+                    return Err(FetchError::Content {
+                        file: file.name.clone(),
+                        found: downloaded.hash,
+                        expected: file.hash.clone(),
+                    });
+                }
+                // Only a snapshot may differ, because its unused pages are downloaded as zeros.
+                let recorded = staged.record.sha256.get(&file.name);
+                if !is_snapshot && recorded != Some(&downloaded.sha256) {
+                    return Err(FetchError::Content {
+                        file: file.name.clone(),
+                        found: downloaded.sha256,
+                        expected: recorded.cloned().unwrap_or_default(),
+                    });
+                }
+                sha256.insert(file.name.clone(), downloaded.sha256);
+                if let Some(hashes) = downloaded.blocks {
+                    let path = staged.path(block_hashes::FILE)?;
+                    durable_file::write(&path, &hashes).map_err(write_error(&path))?;
+                    sha256.insert(
+                        block_hashes::FILE.into(),
+                        hex(digest(&SHA256, &hashes).as_ref()),
+                    );
+                }
             }
-            // Only a snapshot may differ, because its unused pages are downloaded as zeros.
-            let recorded = arrived.record.sha256.get(&file.name);
-            if !is_snapshot && recorded != Some(&done.sha256) {
-                return Err(FetchError::Content {
-                    file: file.name.clone(),
-                    found: done.sha256,
-                    expected: recorded.cloned().unwrap_or_default(),
-                });
-            }
-            sha256.insert(file.name.clone(), done.sha256);
-            if let Some(hashes) = done.blocks {
-                let path = arrived.path(block_hashes::FILE)?;
-                durable_file::write(&path, &hashes).map_err(write_error(&path))?;
-                sha256.insert(
-                    block_hashes::FILE.into(),
-                    hex(digest(&SHA256, &hashes).as_ref()),
-                );
-            }
-        }
-        Ok(sha256)
-    })?;
-    arrived.record.sha256 = sha256;
-    arrived.record.is_brought = true;
-    arrived.record.seen_revision = seen_revision;
+            Ok(sha256)
+        },
+    )?;
+    staged.record.sha256 = sha256;
+    staged.record.is_brought = true;
+    staged.record.seen_revision = seen_revision;
     // A downloaded backup shares no pages with local backups.
-    arrived.record.shares_pages_with = None;
-    arrived.record.changed_bytes = None;
+    staged.record.shares_pages_with = None;
+    staged.record.changed_bytes = None;
     if !head.logbook.is_empty() {
-        let path = arrived.path(block_hashes::FILE)?.with_file_name(file::FILE);
+        let path = staged.path(block_hashes::FILE)?.with_file_name(file::FILE);
         durable_file::write(&path, head.logbook.as_bytes()).map_err(write_error(&path))?;
     }
-    arrived.write_metadata()?;
-    Ok(arrived.verify_and_publish(monitor)?)
+    staged.write_metadata()?;
+    Ok(staged.verify_and_publish(monitor)?)
 }
 
 /// Checks that all packs exist, to avoid downloading gigabytes in vain.
@@ -200,11 +208,11 @@ fn check_packs(
     copy: &OffsiteBackup,
     packs: &[ManifestPack],
 ) -> Result<(), FetchError> {
-    let stored = PackListing::load(store, &copy.key.holder, copy.key.expires)?;
+    let listing = PackListing::load(store, &copy.key.lineage, copy.key.expires)?;
     for pack in packs {
         let name = format!("{ROOT}/{}", pack.key);
-        match stored.loss(&pack.key, pack.bytes) {
-            Some(loss @ ObjectLoss::Missing) => {
+        match listing.loss(&pack.key, pack.bytes) {
+            Some(loss @ ObjectLossKind::Missing) => {
                 return Err(FetchError::Lost {
                     name: copy.key.to_string(),
                     pack: name,
@@ -212,9 +220,9 @@ fn check_packs(
                 });
             }
             // The listing does not show a temporary restore from archive storage.
-            Some(ObjectLoss::Archived) => drop(store.get_range(&name, 0, 1)?),
+            Some(ObjectLossKind::Archived) => drop(store.get_range(&name, 0, 1)?),
             // Any writer can create a marker, so the pack's hash decides.
-            Some(ObjectLoss::Damaged) | None => {}
+            Some(ObjectLossKind::Damaged) | None => {}
         }
     }
     Ok(())
@@ -223,7 +231,8 @@ fn check_packs(
 /// Returns the path of an earlier download of this backup. The name alone is not enough, because
 /// two nodes can use the same one.
 fn find_earlier_download(dir: &Path, name: &str, record: &BackupMetadata) -> Option<PathBuf> {
-    let there = select_backup(&Repository::open(dir).ok()?, Some(name)).ok()?;
-    let is_same = there.record.node == record.node && there.record.snapshot == record.snapshot;
+    let existing = select_backup(&Repository::open(dir).ok()?, Some(name)).ok()?;
+    let is_same =
+        existing.record.node == record.node && existing.record.snapshot == record.snapshot;
     is_same.then(|| dir.join(name))
 }

@@ -1,7 +1,7 @@
 //! Defines the errors of a download.
 
 use crate::encryption::OffsiteDecodeError;
-use crate::format::{ManifestError, ObjectLoss};
+use crate::format::{ManifestError, ObjectLossKind};
 use crate::store::StoreError;
 use policy::metadata::MetadataError;
 use repository::transfer::TransferError;
@@ -23,7 +23,7 @@ pub enum FetchError {
     #[error("cannot use {name}: {source}")]
     Manifest { name: String, source: ManifestError },
     #[error("invalid backup metadata in {name}: {source}")]
-    Record { name: String, source: MetadataError },
+    Metadata { name: String, source: MetadataError },
     #[error(
         "unexpected signing key for {name}: expected {expected}, found {found}. The backup may \
          belong to another node or be forged. Check the --signer value, or select the correct \
@@ -38,12 +38,12 @@ pub enum FetchError {
         "found backups from two independent etcd servers, on nodes {one} and {other}. Select one \
          with --node, or append the node name to the URL, for example s3://BUCKET/PREFIX#{one}"
     )]
-    Servers { one: String, other: String },
+    MultipleServers { one: String, other: String },
     #[error("{name} is not restorable: {pack} {loss}; use another backup")]
     Lost {
         name: String,
         pack: String,
-        loss: ObjectLoss,
+        loss: ObjectLossKind,
     },
     #[error("{name} is corrupt: expected SHA-256 {expected}, found {found}. Use another backup. {}", repair_hint(*.is_marked))]
     Pack {
@@ -67,14 +67,14 @@ pub enum FetchError {
     #[error("cannot write {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error(
-        "this backup has already been downloaded to {place}. If `etcd-lifeboat verify` reports \
+        "this backup has already been downloaded to {path}. If `etcd-lifeboat verify` reports \
          it as corrupt, move that directory out of the way and download the backup again"
     )]
-    Brought { place: PathBuf },
+    AlreadyDownloaded { path: PathBuf },
     #[error(transparent)]
     Transfer(#[from] TransferError),
     #[error("interrupted")]
-    Stopped,
+    Interrupted,
 }
 
 fn repair_hint(is_marked: bool) -> &'static str {

@@ -1,6 +1,6 @@
 //! Downloads snapshots written by other tools, such as k3s, RKE2, Gardener or `etcdctl`.
 
-use crate::store::{DestinationError, StoreError, StoreSettings, StoreUrl};
+use crate::store::{DestinationConfigError, StoreError, StoreSettings, StoreUrl};
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use std::io;
@@ -13,7 +13,7 @@ const PART_BYTES: u64 = 8 << 20;
 #[non_exhaustive]
 pub enum ForeignSnapshotError {
     #[error(transparent)]
-    Url(#[from] DestinationError),
+    Url(#[from] DestinationConfigError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("cannot write {path}: {source}")]
@@ -22,15 +22,15 @@ pub enum ForeignSnapshotError {
     Stopped,
 }
 
-/// Downloads the object at a URL into the directory `to`. Returns `None` if the URL is not an
+/// Downloads the object at a URL into the directory `dir`. Returns `None` if the URL is not an
 /// object; it may still be a destination. On failure, the caller removes the partial file.
 pub fn fetch(
-    place: &StoreUrl,
+    object_url: &StoreUrl,
     settings: &StoreSettings,
-    to: &Path,
+    dir: &Path,
     monitor: &dyn ProgressMonitor,
 ) -> Result<Option<PathBuf>, ForeignSnapshotError> {
-    let url = place.to_string();
+    let url = object_url.to_string();
     let Some((parent, name)) = url.rsplit_once('/') else {
         return Ok(None);
     };
@@ -47,18 +47,18 @@ pub fn fetch(
     let Some(bytes) = size else {
         return Ok(None);
     };
-    let path = to.join(name);
+    let path = dir.join(name);
     let write_error = |source| ForeignSnapshotError::Write {
         path: path.clone(),
         source,
     };
     let mut file = durable_file::create(&path).map_err(write_error)?;
     monitor.step("downloading", bytes);
-    let mut done = 0;
-    while done < bytes {
-        let part = store.get_range(name, done, PART_BYTES.min(bytes - done))?;
+    let mut offset = 0;
+    while offset < bytes {
+        let part = store.get_range(name, offset, PART_BYTES.min(bytes - offset))?;
         durable_file::append(&mut file, &part).map_err(write_error)?;
-        done += part.len() as u64;
+        offset += part.len() as u64;
         if part.is_empty() || monitor.advance(part.len() as u64).is_break() {
             return Err(ForeignSnapshotError::Stopped);
         }

@@ -5,7 +5,7 @@
 
 pub mod backup;
 pub mod error;
+mod file_assembly;
 pub mod foreign_snapshots;
-mod incoming_file;
 mod packs;
 pub mod verify;

@@ -1,9 +1,9 @@
 //! Downloads the packs of a backup concurrently.
 
 use crate::download::error::FetchError;
-use crate::encryption::{Identities, OffsiteDecodeError, decode_object};
-use crate::format::{Extent, Manifest, ManifestPack, OffsiteKey, ROOT, UNIT_BYTES};
-use crate::remote_packs::mark_corrupt;
+use crate::encryption::{AgeIdentities, OffsiteDecodeError, decode_object};
+use crate::format::{Manifest, ManifestPack, OffsiteObjectKey, PackExtent, ROOT, UNIT_BYTES};
+use crate::pack_listing::mark_corrupt;
 use crate::store::{Store, StoreError};
 use bytes::Bytes;
 use disk::progress::ProgressMonitor;
@@ -22,28 +22,28 @@ const MAX_CONCURRENT_PACKS: u64 = 6;
 /// Receives a file index, the index of a unit in that file, and the data from that unit on.
 pub(crate) type UnitSink<'t> = dyn Fn(usize, u64, &[u8]) -> Result<(), FetchError> + Sync + 't;
 
-/// Reads all packs of a backup, and passes their units to `take` in any order. `follow` runs
+/// Reads all packs of a backup, and passes their units to `sink` in any order. `consume` runs
 /// concurrently and can wait for individual packs. If several packs fail, reports the first.
 pub(crate) fn read_packs<F>(
     store: &dyn Store,
     Manifest { head, extents }: &Manifest,
-    identities: Option<&Identities>,
+    identities: Option<&AgeIdentities>,
     monitor: &dyn ProgressMonitor,
-    take: &UnitSink<'_>,
-    follow: impl FnOnce(&mut PackProgress<'_>) -> Result<F, FetchError>,
+    sink: &UnitSink<'_>,
+    consume: impl FnOnce(&mut PackProgress<'_>) -> Result<F, FetchError>,
 ) -> Result<F, FetchError> {
     monitor.step(
         "downloading",
         head.packs.iter().map(|pack| pack.bytes).sum(),
     );
-    let places = sorted_extents(extents);
+    let file_extents = sorted_extents(extents);
     let largest = head.packs.iter().map(|pack| pack.bytes).max();
     let readers = MAX_PACK_BYTES / largest.unwrap_or_default().max(1);
     let next = AtomicUsize::new(0);
-    let (sender, arrived) = mpsc::channel();
+    let (sender, results) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..readers.clamp(1, MAX_CONCURRENT_PACKS) {
-            let (sender, next, places) = (sender.clone(), &next, &places);
+            let (sender, next, file_extents) = (sender.clone(), &next, &file_extents);
             scope.spawn(move || {
                 loop {
                     let index = next.fetch_add(1, Ordering::Relaxed);
@@ -54,8 +54,8 @@ pub(crate) fn read_packs<F>(
                         store,
                         pack,
                         identities,
-                        extents_in_pack(places, index),
-                        take,
+                        extents_in_pack(file_extents, index),
+                        sink,
                     );
                     if read.is_err() {
                         next.store(head.packs.len(), Ordering::Relaxed);
@@ -68,48 +68,48 @@ pub(crate) fn read_packs<F>(
             });
         }
         drop(sender);
-        let mut arriving = PackProgress {
+        let mut progress = PackProgress {
             packs: &head.packs,
-            has: vec![false; head.packs.len()],
-            arrived,
+            is_done: vec![false; head.packs.len()],
+            results,
             monitor,
         };
-        let followed = follow(&mut arriving)?;
+        let output = consume(&mut progress)?;
         for index in 0..head.packs.len() {
-            arriving.wait_for(index)?;
+            progress.wait_for(index)?;
         }
-        Ok(followed)
+        Ok(output)
     })
 }
 
 /// Tracks which packs have been downloaded.
 pub(crate) struct PackProgress<'a> {
     packs: &'a [ManifestPack],
-    has: Vec<bool>,
-    arrived: Receiver<(usize, Result<(), FetchError>)>,
+    is_done: Vec<bool>,
+    results: Receiver<(usize, Result<(), FetchError>)>,
     monitor: &'a dyn ProgressMonitor,
 }
 
 impl PackProgress<'_> {
     /// Waits until all units of a pack have been delivered.
     pub(crate) fn wait_for(&mut self, index: usize) -> Result<(), FetchError> {
-        while self.has.get(index) == Some(&false) {
-            let Ok((index, read)) = self.arrived.recv() else {
+        while self.is_done.get(index) == Some(&false) {
+            let Ok((index, read)) = self.results.recv() else {
                 // A reader panicked; the scope propagates the panic.
-                return Err(FetchError::Stopped);
+                return Err(FetchError::Interrupted);
             };
             if let Err(error) = read {
                 // Several packs can fail at once. They start in order, so the earliest failure is
                 // among these.
-                let others = self.arrived.iter();
+                let others = self.results.iter();
                 let others = others.filter_map(|(index, read)| Some((index, read.err()?)));
                 let first = others
                     .chain([(index, error)])
                     .min_by_key(|(index, _)| *index);
-                return first.map_or(Err(FetchError::Stopped), |(_, error)| Err(error));
+                return first.map_or(Err(FetchError::Interrupted), |(_, error)| Err(error));
             }
-            if let Some(has) = self.has.get_mut(index) {
-                *has = true;
+            if let Some(is_done) = self.is_done.get_mut(index) {
+                *is_done = true;
             }
             let bytes = self.packs.get(index).map_or(0, |pack| pack.bytes);
             self.report_progress(bytes)?;
@@ -120,7 +120,7 @@ impl PackProgress<'_> {
     /// Reports progress. Fails if the download was canceled.
     pub(crate) fn report_progress(&self, bytes: u64) -> Result<(), FetchError> {
         if self.monitor.advance(bytes).is_break() {
-            return Err(FetchError::Stopped);
+            return Err(FetchError::Interrupted);
         }
         Ok(())
     }
@@ -141,11 +141,11 @@ pub(crate) fn get_object(
 /// An extent and the index of its file.
 struct FileExtent {
     file: usize,
-    extent: Extent,
+    extent: PackExtent,
 }
 
 /// Returns the extents of all files, sorted by pack and offset.
-fn sorted_extents(extents: &[Vec<Extent>]) -> Vec<FileExtent> {
+fn sorted_extents(extents: &[Vec<PackExtent>]) -> Vec<FileExtent> {
     let all = extents.iter().enumerate().flat_map(|(file, extents)| {
         extents.iter().map(move |extent| FileExtent {
             file,
@@ -153,13 +153,14 @@ fn sorted_extents(extents: &[Vec<Extent>]) -> Vec<FileExtent> {
         })
     });
     let mut all: Vec<_> = all.collect();
-    all.sort_by_key(|place| (place.extent.pack, place.extent.place));
+    all.sort_by_key(|entry| (entry.extent.pack, entry.extent.offset));
     all
 }
 
-fn extents_in_pack(places: &[FileExtent], index: usize) -> &[FileExtent] {
-    let before = |end: usize| places.partition_point(|place| (place.extent.pack as usize) < end);
-    places
+fn extents_in_pack(file_extents: &[FileExtent], index: usize) -> &[FileExtent] {
+    let before =
+        |end: usize| file_extents.partition_point(|entry| (entry.extent.pack as usize) < end);
+    file_extents
         .get(before(index)..before(index + 1))
         .unwrap_or_default()
 }
@@ -167,27 +168,27 @@ fn extents_in_pack(places: &[FileExtent], index: usize) -> &[FileExtent] {
 fn read_pack(
     store: &dyn Store,
     pack: &ManifestPack,
-    identities: Option<&Identities>,
-    places: &[FileExtent],
-    take: &UnitSink<'_>,
+    identities: Option<&AgeIdentities>,
+    file_extents: &[FileExtent],
+    sink: &UnitSink<'_>,
 ) -> Result<(), FetchError> {
     /// How many units are decompressed at once.
     const BUFFER_UNITS: u64 = 16;
     let name = format!("{ROOT}/{}", pack.key);
-    let sum = |object: &Bytes| hex(digest(&SHA256, object).as_ref());
+    let checksum = |object: &Bytes| hex(digest(&SHA256, object).as_ref());
     let mut object = get_object(store, &name, MAX_PACK_BYTES)?;
-    let mut found = sum(&object);
-    if found != pack.sha256 {
+    let mut actual = checksum(&object);
+    if actual != pack.sha256 {
         // Retry once, in case the object was corrupted in transit.
         drop(object);
         object = get_object(store, &name, MAX_PACK_BYTES)?;
-        found = sum(&object);
+        actual = checksum(&object);
     }
-    if found != pack.sha256 {
+    if actual != pack.sha256 {
         return Err(FetchError::Pack {
             is_marked: mark_corrupt(store, &name),
             name,
-            found,
+            found: actual,
             expected: pack.sha256.clone(),
         });
     }
@@ -195,7 +196,7 @@ fn read_pack(
         name: name.clone(),
         source,
     };
-    let is_encrypted = OffsiteKey::parse_relative(&pack.key).is_some_and(|key| key.encrypted);
+    let is_encrypted = OffsiteObjectKey::parse_relative(&pack.key).is_some_and(|key| key.encrypted);
     let mut content = decode_object(&object, is_encrypted, identities).map_err(open_error)?;
     let corrupt = |problem: &str| open_error(OffsiteDecodeError::Damaged(problem.into()));
     let mut read = |units: u64, buffer: &mut Vec<u8>| {
@@ -206,11 +207,11 @@ fn read_pack(
     let mut buffer = Vec::new();
     // Two files can share a unit, which is then still in the buffer.
     let (mut start, mut end) = (0, 0);
-    for FileExtent { file, extent } in places {
+    for FileExtent { file, extent } in file_extents {
         let mut done = 0;
         while done < extent.units {
-            let wanted = extent.place + done;
-            while wanted >= end {
+            let target = extent.offset + done;
+            while target >= end {
                 let units = BUFFER_UNITS.min(pack.units.saturating_sub(end));
                 if units == 0 {
                     return Err(corrupt("the pack is truncated"));
@@ -218,13 +219,13 @@ fn read_pack(
                 read(units, &mut buffer)?;
                 (start, end) = (end, end + units);
             }
-            let Some(skipped) = wanted.checked_sub(start) else {
+            let Some(skipped) = target.checked_sub(start) else {
                 return Err(corrupt("the pack has overlapping extents"));
             };
-            let units = (extent.units - done).min(end - wanted);
+            let units = (extent.units - done).min(end - target);
             let from = skipped as usize * UNIT_BYTES;
             let bytes = buffer.get(from..from + units as usize * UNIT_BYTES);
-            take(*file, extent.start + done, bytes.unwrap_or_default())?;
+            sink(*file, extent.start + done, bytes.unwrap_or_default())?;
             done += units;
         }
     }

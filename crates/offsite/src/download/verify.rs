@@ -5,14 +5,14 @@ use crate::catalog::filter::OffsiteFilter;
 use crate::download::backup::load_manifest_and_unmark;
 use crate::download::error::FetchError;
 use crate::download::packs::read_packs;
-use crate::encryption::Identities;
+use crate::encryption::AgeIdentities;
 use crate::format::{
     ManifestError, ManifestFile, UNIT_BYTES, from_hex, last_backups_of_lost_clusters,
 };
 use crate::store::{Store, StoreError};
 use crate::upload_state::{UNUSED, UnitHash, UnitHashKey};
 use disk::progress::ProgressMonitor;
-use etcd_file::snapshot_file::Trailer;
+use etcd_file::snapshot_trailer::SnapshotTrailer;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -30,7 +30,7 @@ pub struct OffsiteVerifyStats {
 pub fn verify(
     store: &dyn Store,
     copy: &OffsiteBackup,
-    identities: Option<&Identities>,
+    identities: Option<&AgeIdentities>,
     signer: Option<&str>,
     monitor: &dyn ProgressMonitor,
 ) -> Result<OffsiteVerifyStats, FetchError> {
@@ -38,20 +38,22 @@ pub fn verify(
     let head = &manifest.head;
     let hash_key = UnitHashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
     if head.files.iter().any(|file| file.bytes > MAX_FILE_BYTES) {
-        let source = ManifestError::Damaged("implausible file size".into());
+        let source = ManifestError::Corrupt("implausible file size".into());
         let name = copy.key.to_string();
         return Err(FetchError::Manifest { name, source });
     }
     let snapshot = format!("snapshot_{}.db", copy.backup);
     let files = head.files.iter();
     let files: Vec<_> = files.map(|file| UnitHashes::new(file, &snapshot)).collect();
-    let take = |file: usize, unit: u64, bytes: &[u8]| {
+    let hash_units = |file: usize, unit: u64, bytes: &[u8]| {
         if let Some(file) = files.get(file) {
             file.add_units(hash_key, unit, bytes);
         }
         Ok(())
     };
-    read_packs(store, &manifest, identities, monitor, &take, |_| Ok(()))?;
+    read_packs(store, &manifest, identities, monitor, &hash_units, |_| {
+        Ok(())
+    })?;
     for (hashes, file) in files.iter().zip(&head.files) {
         let found = hashes.file_hash(file);
         if found != file.hash {
@@ -79,8 +81,8 @@ impl UnitHashes {
     fn new(file: &ManifestFile, snapshot: &str) -> Self {
         UnitHashes {
             // The SHA-256 trailer of a snapshot is not stored.
-            bytes: match Trailer::from_file_size(file.bytes) {
-                Trailer::Present { data_bytes } if file.name == snapshot => data_bytes,
+            bytes: match SnapshotTrailer::from_file_size(file.bytes) {
+                SnapshotTrailer::Present { data_bytes } if file.name == snapshot => data_bytes,
                 _ => file.bytes,
             },
             units: Mutex::default(),
@@ -93,14 +95,14 @@ impl UnitHashes {
             let length = length.min(bytes.len() as u64) as usize;
             key.hash(bytes.get(..length).unwrap_or_default())
         };
-        let found: Vec<_> = (first..).zip(bytes.chunks(UNIT_BYTES)).map(hash).collect();
-        let (start, end) = (first as usize, first as usize + found.len());
+        let hashes: Vec<_> = (first..).zip(bytes.chunks(UNIT_BYTES)).map(hash).collect();
+        let (start, end) = (first as usize, first as usize + hashes.len());
         let mut units = self.units.lock().unwrap_or_else(PoisonError::into_inner);
         if units.len() < end {
             units.resize(end, UNUSED);
         }
         if let Some(units) = units.get_mut(start..end) {
-            units.copy_from_slice(&found);
+            units.copy_from_slice(&hashes);
         }
     }
 
@@ -126,17 +128,17 @@ pub fn backups_to_verify(
     let copies = list_backups(store, filter)?;
     let now = store
         .clock()
-        .map_or_else(Timestamp::now, |(theirs, _)| theirs);
+        .map_or_else(Timestamp::now, |(store_time, _)| store_time);
     let lost = last_backups_of_lost_clusters(copies.iter().map(|copy| &copy.key));
     let lost: Vec<_> = lost.into_values().cloned().collect();
-    let wanted = |copy: &OffsiteBackup| {
-        let holder = &copy.key.holder;
+    let should_verify = |copy: &OffsiteBackup| {
+        let lineage = &copy.key.lineage;
         // The newest of each node comes first, and stays also after its time.
-        let is_newest = nodes.insert((holder.cluster, holder.node.clone()));
+        let is_newest = nodes.insert((lineage.cluster, lineage.node.clone()));
         let is_expired = copy.key.expires < now && !lost.contains(&copy.key);
         expired += u32::from(all && is_expired && !is_newest);
         is_newest || all && !is_expired
     };
-    let copies: Vec<_> = copies.into_iter().filter(wanted).collect();
+    let copies: Vec<_> = copies.into_iter().filter(should_verify).collect();
     Ok((copies, expired))
 }

@@ -1,6 +1,6 @@
 //! Encodes the extent map, which locates the units of a file in packs.
 
-use etcd_file::wire::{varint, write_varint};
+use etcd_file::protobuf_wire::{varint, write_varint};
 
 /// The size of a unit, the smallest part of a file that is uploaded. It equals etcd's database page
 /// size on common hardware.
@@ -8,14 +8,14 @@ pub const UNIT_BYTES: usize = 4096;
 
 /// A run of units that are consecutive both in the file and in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Extent {
+pub struct PackExtent {
     /// The first unit in the file.
     pub start: u64,
     pub units: u64,
     /// The index of the pack in the manifest.
     pub pack: u32,
     /// The first unit in the pack.
-    pub place: u64,
+    pub offset: u64,
 }
 
 /// Builds the extent map of a file. The encoding is compact, because a large database has hundreds
@@ -26,26 +26,26 @@ pub struct ExtentMapBuilder {
     count: u64,
     /// The end of the last extent encoded in `bytes`.
     end: u64,
-    open: Option<Extent>,
+    open: Option<PackExtent>,
 }
 
 impl ExtentMapBuilder {
     /// Adds the next stored unit.
-    pub fn push(&mut self, unit: u64, pack: u32, place: u64) {
+    pub fn push(&mut self, unit: u64, pack: u32, offset: u64) {
         if let Some(open) = &mut self.open
             && open.pack == pack
             && open.start + open.units == unit
-            && open.place + open.units == place
+            && open.offset + open.units == offset
         {
             open.units += 1;
             return;
         }
         self.close();
-        self.open = Some(Extent {
+        self.open = Some(PackExtent {
             start: unit,
             units: 1,
             pack,
-            place,
+            offset,
         });
     }
 
@@ -57,7 +57,7 @@ impl ExtentMapBuilder {
             extent.start.saturating_sub(self.end),
             extent.units,
             extent.pack.into(),
-            extent.place,
+            extent.offset,
         ];
         for number in numbers {
             write_varint(&mut self.bytes, number);
@@ -86,7 +86,7 @@ pub(super) fn read(
     count: u64,
     units: u64,
     packs: &[u64],
-) -> Result<Vec<Extent>, InvalidExtents> {
+) -> Result<Vec<PackExtent>, InvalidExtents> {
     // An extent takes at least four bytes, so a wrong count cannot cause a large allocation.
     if count > map.len() as u64 / 4 {
         return Err(InvalidExtents("the extent map is truncated"));
@@ -100,7 +100,7 @@ pub(super) fn read(
             *map = rest;
             Ok(number)
         };
-        let (gap, length, pack, place) = (next()?, next()?, next()?, next()?);
+        let (gap, length, pack, offset) = (next()?, next()?, next()?, next()?);
         let start = end
             .checked_add(gap)
             .ok_or(InvalidExtents("an extent lies outside the file"))?;
@@ -114,17 +114,17 @@ pub(super) fn read(
             .ok_or(InvalidExtents(
                 "an extent refers to a pack that is not in the manifest",
             ))?;
-        let is_in_pack = place
+        let is_in_pack = offset
             .checked_add(length)
             .is_some_and(|end| end <= *pack_units);
         if !is_in_pack {
             return Err(InvalidExtents("an extent lies outside its pack"));
         }
-        extents.push(Extent {
+        extents.push(PackExtent {
             start,
             units: length,
             pack: u32::try_from(pack).unwrap_or(u32::MAX),
-            place,
+            offset,
         });
     }
     Ok(extents)
@@ -140,8 +140,8 @@ mod tests {
         fn extent_map_round_trips(units in proptest::collection::vec(proptest::option::of((0..3_u32, 0..40_u64)), 0..300)) {
             let mut extents = ExtentMapBuilder::default();
             for (unit, stored) in (0..).zip(&units) {
-                if let Some((pack, place)) = stored {
-                    extents.push(unit, *pack, *place);
+                if let Some((pack, offset)) = stored {
+                    extents.push(unit, *pack, *offset);
                 }
             }
             let (map, count) = extents.finish();
@@ -151,7 +151,7 @@ mod tests {
             let mut back = vec![None; units.len()];
             for extent in found {
                 for unit in 0..extent.units {
-                    back[(extent.start + unit) as usize] = Some((extent.pack, extent.place + unit));
+                    back[(extent.start + unit) as usize] = Some((extent.pack, extent.offset + unit));
                 }
             }
             prop_assert_eq!(back, units);

@@ -1,7 +1,7 @@
 //! Encodes the signed manifest, which maps the files of a backup to units in packs.
 
-use super::extents::{self, Extent, UNIT_BYTES};
-use crate::format::object_key::{OffsiteKey, OffsiteObjectKind};
+use super::extents::{self, PackExtent, UNIT_BYTES};
+use crate::format::object_key::{OffsiteObjectKey, OffsiteObjectKind};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use text::hex::hex;
@@ -58,14 +58,14 @@ impl ManifestFile {
 pub struct Manifest {
     pub head: ManifestHeader,
     /// The extents of each file, in the order of `head.files`.
-    pub extents: Vec<Vec<Extent>>,
+    pub extents: Vec<Vec<PackExtent>>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ManifestError {
     #[error("corrupt manifest: {0}")]
-    Damaged(String),
+    Corrupt(String),
     #[error(
         "the manifest has format version {0}, but this binary only supports up to version \
          {VERSION}; upgrade etcd-lifeboat"
@@ -95,8 +95,8 @@ impl Manifest {
     }
 
     /// Parses a manifest, and checks its signature and that it was written as `key`.
-    pub fn decode(bytes: &[u8], key: &OffsiteKey) -> Result<Self, ManifestError> {
-        let damaged = |problem: &str| ManifestError::Damaged(problem.into());
+    pub fn decode(bytes: &[u8], key: &OffsiteObjectKey) -> Result<Self, ManifestError> {
+        let damaged = |problem: &str| ManifestError::Corrupt(problem.into());
         let end = bytes.iter().position(|byte| *byte == b'\n');
         let (line, rest) = end
             .and_then(|end| bytes.split_at_checked(end))
@@ -106,7 +106,7 @@ impl Manifest {
         struct VersionOnly {
             version: u32,
         }
-        let not_json = |error: serde_json::Error| ManifestError::Damaged(error.to_string());
+        let not_json = |error: serde_json::Error| ManifestError::Corrupt(error.to_string());
         let VersionOnly { version } = serde_json::from_slice(line).map_err(not_json)?;
         if version > VERSION {
             return Err(ManifestError::TooNew(version));
@@ -128,9 +128,9 @@ impl Manifest {
             return Err(ManifestError::Replayed { written: head.key });
         }
         for pack in &head.packs {
-            let place = OffsiteKey::parse_relative(&pack.key);
-            let is_pack =
-                place.is_some_and(|place| matches!(place.kind, OffsiteObjectKind::Pack { .. }));
+            let pack_key = OffsiteObjectKey::parse_relative(&pack.key);
+            let is_pack = pack_key
+                .is_some_and(|pack_key| matches!(pack_key.kind, OffsiteObjectKind::Pack { .. }));
             if !is_pack || from_hex::<32>(&pack.sha256).is_none() {
                 return Err(damaged("invalid pack reference"));
             }
@@ -170,17 +170,17 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 mod tests {
     use super::super::extents::ExtentMapBuilder;
     use super::*;
-    use crate::format::object_key::{Lineage, LineageId};
+    use crate::format::object_key::{UploadLineage, UploadLineageId};
     use crate::format::retention::RetentionClass;
 
     fn signer(seed: u8) -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
     }
 
-    fn key(revision: i64) -> OffsiteKey {
-        OffsiteKey {
+    fn key(revision: i64) -> OffsiteObjectKey {
+        OffsiteObjectKey {
             class: RetentionClass::Day,
-            holder: Lineage::new(1, "node-1", LineageId(2)),
+            lineage: UploadLineage::new(1, "node-1", UploadLineageId(2)),
             expires: "2027-01-02T15:04:05Z".parse().unwrap(),
             kind: OffsiteObjectKind::Manifest {
                 backup: "2026-11-22_031500".into(),
@@ -190,8 +190,8 @@ mod tests {
         }
     }
 
-    fn pack() -> OffsiteKey {
-        OffsiteKey {
+    fn pack() -> OffsiteObjectKey {
+        OffsiteObjectKey {
             kind: OffsiteObjectKind::Pack { id: 9 },
             ..key(0)
         }
@@ -233,7 +233,10 @@ mod tests {
         let manifest = Manifest::decode(&written(), &key(411)).unwrap();
         assert_eq!(manifest.head.signer, hex(signer(1).public_key().as_ref()));
         assert_eq!(manifest.head.files, head().files);
-        let places: Vec<_> = manifest.extents[0].iter().map(|row| row.place).collect();
+        let places: Vec<_> = manifest.extents[0]
+            .iter()
+            .map(|extent| extent.offset)
+            .collect();
         assert_eq!(places, [0, 2]);
     }
 

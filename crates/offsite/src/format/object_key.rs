@@ -27,28 +27,28 @@ pub fn parse_key_time(text: &str) -> Option<Timestamp> {
 
 /// Identifies a lineage: the backups that one node uploads for as long as its upload state exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LineageId(pub u64);
+pub struct UploadLineageId(pub u64);
 
 /// A lineage, with the cluster and node that own it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Lineage {
+pub struct UploadLineage {
     /// The ID of the etcd cluster.
     pub cluster: u64,
-    /// The node name, sanitized by [`Lineage::new`].
+    /// The node name, sanitized by [`UploadLineage::new`].
     pub node: String,
-    pub lineage: LineageId,
+    pub id: UploadLineageId,
 }
 
-impl Lineage {
+impl UploadLineage {
     #[must_use]
-    pub fn new(cluster: u64, node: &str, lineage: LineageId) -> Self {
+    pub fn new(cluster: u64, node: &str, id: UploadLineageId) -> Self {
         let is_plain = |char: &char| char.is_ascii_alphanumeric() || ".-_".contains(*char);
         let plain = node
             .chars()
             .take(253)
             .map(|char| if is_plain(&char) { char } else { '_' });
         let node: String = plain.collect();
-        Lineage {
+        UploadLineage {
             cluster,
             // A path segment must not be empty, `.` or `..`.
             node: if node.chars().all(|char| char == '.') {
@@ -56,7 +56,7 @@ impl Lineage {
             } else {
                 node
             },
-            lineage,
+            id,
         }
     }
 }
@@ -75,15 +75,15 @@ pub enum OffsiteObjectKind {
 
 /// The name of an object, relative to the destination's prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OffsiteKey {
+pub struct OffsiteObjectKey {
     pub class: RetentionClass,
-    pub holder: Lineage,
+    pub lineage: UploadLineage,
     pub expires: Timestamp,
     pub kind: OffsiteObjectKind,
     pub encrypted: bool,
 }
 
-impl OffsiteKey {
+impl OffsiteObjectKey {
     #[must_use]
     pub fn is_manifest(&self) -> bool {
         matches!(self.kind, OffsiteObjectKind::Manifest { .. })
@@ -100,11 +100,11 @@ impl OffsiteKey {
     /// Returns the name relative to `ROOT`, as manifests store it.
     #[must_use]
     pub fn relative_name(&self) -> String {
-        let Lineage {
+        let UploadLineage {
             cluster,
             node,
-            lineage: LineageId(lineage),
-        } = &self.holder;
+            id: UploadLineageId(lineage_id),
+        } = &self.lineage;
         let expires = format_key_time(self.expires);
         let (kind, name) = match &self.kind {
             OffsiteObjectKind::Pack { id } => ("data", format!("{id:016x}")),
@@ -113,8 +113,10 @@ impl OffsiteKey {
             }
         };
         let class = self.class.letter();
-        let ending = if self.encrypted { "age" } else { "zst" };
-        format!("{class}/{kind}/{cluster:016x}/{node}-{lineage:016x}/{expires}/{name}.{ending}")
+        let extension = if self.encrypted { "age" } else { "zst" };
+        format!(
+            "{class}/{kind}/{cluster:016x}/{node}-{lineage_id:016x}/{expires}/{name}.{extension}"
+        )
     }
 
     /// Parses a name relative to `ROOT`.
@@ -125,9 +127,9 @@ impl OffsiteKey {
         let class = RetentionClass::from_letter(next()?)?;
         let kind = next()?;
         let cluster = parse_hex_id(next()?)?;
-        let (node, lineage) = next()?.rsplit_once('-')?;
+        let (node, lineage_id) = next()?.rsplit_once('-')?;
         let expires = parse_key_time(next()?)?;
-        let (name, ending) = next()?.rsplit_once('.')?;
+        let (name, extension) = next()?.rsplit_once('.')?;
         if parts.next().is_some() {
             return None;
         }
@@ -144,16 +146,16 @@ impl OffsiteKey {
             }
             _ => return None,
         };
-        let key = OffsiteKey {
+        let key = OffsiteObjectKey {
             class,
-            holder: Lineage {
+            lineage: UploadLineage {
                 cluster,
                 node: node.into(),
-                lineage: LineageId(parse_hex_id(lineage)?),
+                id: UploadLineageId(parse_hex_id(lineage_id)?),
             },
             expires,
             kind,
-            encrypted: match ending {
+            encrypted: match extension {
                 "age" => true,
                 "zst" => false,
                 _ => return None,
@@ -164,22 +166,22 @@ impl OffsiteKey {
     }
 
     /// Returns the directories of a lineage, one per class.
-    pub fn dirs(kind: &'static str, holder: &Lineage) -> impl Iterator<Item = String> {
-        let holder = holder.clone();
+    pub fn dirs(kind: &'static str, lineage: &UploadLineage) -> impl Iterator<Item = String> {
+        let lineage = lineage.clone();
         RetentionClass::ALL
             .into_iter()
-            .map(move |class| OffsiteKey::dir(class, kind, &holder))
+            .map(move |class| OffsiteObjectKey::dir(class, kind, &lineage))
     }
 
     #[must_use]
-    pub fn dir(class: RetentionClass, kind: &str, holder: &Lineage) -> String {
-        let Lineage {
+    pub fn dir(class: RetentionClass, kind: &str, lineage: &UploadLineage) -> String {
+        let UploadLineage {
             cluster,
             node,
-            lineage: LineageId(lineage),
-        } = holder;
+            id: UploadLineageId(lineage_id),
+        } = lineage;
         let class = class.letter();
-        format!("{ROOT}/{class}/{kind}/{cluster:016x}/{node}-{lineage:016x}")
+        format!("{ROOT}/{class}/{kind}/{cluster:016x}/{node}-{lineage_id:016x}")
     }
 }
 
@@ -189,20 +191,20 @@ fn parse_hex_id(text: &str) -> Option<u64> {
         .flatten()
 }
 
-impl fmt::Display for OffsiteKey {
+impl fmt::Display for OffsiteObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{ROOT}/{}", self.relative_name())
     }
 }
 
-impl FromStr for OffsiteKey {
+impl FromStr for OffsiteObjectKey {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
         let short = text
             .strip_prefix(ROOT)
             .and_then(|rest| rest.strip_prefix('/'));
-        short.and_then(OffsiteKey::parse_relative).ok_or(())
+        short.and_then(OffsiteObjectKey::parse_relative).ok_or(())
     }
 }
 
@@ -210,10 +212,10 @@ impl FromStr for OffsiteKey {
 mod tests {
     use super::*;
 
-    fn key(node: &str, kind: OffsiteObjectKind) -> OffsiteKey {
-        OffsiteKey {
+    fn key(node: &str, kind: OffsiteObjectKind) -> OffsiteObjectKey {
+        OffsiteObjectKey {
             class: RetentionClass::Hour,
-            holder: Lineage::new(0xcdf8_1818_e322_6d85, node, LineageId(7)),
+            lineage: UploadLineage::new(0xcdf8_1818_e322_6d85, node, UploadLineageId(7)),
             expires: "2027-01-02T15:04:05Z".parse().unwrap(),
             kind,
             encrypted: true,
@@ -242,7 +244,7 @@ mod tests {
     #[test]
     fn foreign_names_are_rejected() {
         let good = key("node-1", OffsiteObjectKind::Pack { id: 1 }).to_string();
-        assert!(good.parse::<OffsiteKey>().is_ok());
+        assert!(good.parse::<OffsiteObjectKey>().is_ok());
         for (from, to) in [
             ("lifeboat1", "lifeboat2"),
             ("/h/", "/x/"),
@@ -255,7 +257,10 @@ mod tests {
             ("node-1-", "node-1"),
         ] {
             let bad = good.replace(from, to);
-            assert!(bad != good && bad.parse::<OffsiteKey>().is_err(), "{bad}");
+            assert!(
+                bad != good && bad.parse::<OffsiteObjectKey>().is_err(),
+                "{bad}"
+            );
         }
     }
 }

@@ -5,27 +5,27 @@ use std::fmt;
 
 /// The reason why a backup is not restorable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ObjectLoss {
+pub enum ObjectLossKind {
     Missing,
     Damaged,
     /// The object must first be restored from archive storage.
     Archived,
 }
 
-impl ObjectLoss {
+impl ObjectLossKind {
     /// Returns whether a new upload must replace the backup. An archived one is recoverable, and
     /// its replacement would be archived too.
     pub(crate) fn needs_replacement(self) -> bool {
-        self != ObjectLoss::Archived
+        self != ObjectLossKind::Archived
     }
 }
 
-impl fmt::Display for ObjectLoss {
+impl fmt::Display for ObjectLossKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            ObjectLoss::Missing => "is missing",
-            ObjectLoss::Damaged => "is corrupt",
-            ObjectLoss::Archived => "is in archive storage",
+            ObjectLossKind::Missing => "is missing",
+            ObjectLossKind::Damaged => "is corrupt",
+            ObjectLossKind::Archived => "is in archive storage",
         })
     }
 }
@@ -37,11 +37,11 @@ mod tests {
     #[test]
     fn archived_objects_need_no_replacement() {
         let needed = [
-            ObjectLoss::Missing,
-            ObjectLoss::Damaged,
-            ObjectLoss::Archived,
+            ObjectLossKind::Missing,
+            ObjectLossKind::Damaged,
+            ObjectLossKind::Archived,
         ]
-        .map(ObjectLoss::needs_replacement);
+        .map(ObjectLossKind::needs_replacement);
         assert_eq!(needed, [true, true, false]);
     }
 }

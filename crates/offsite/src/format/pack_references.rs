@@ -1,8 +1,8 @@
 //! Records, unencrypted, which packs the backups of a lineage reference. Manifests need the private
 //! key, but restorability must be checkable without it.
 
-use crate::format::object_key::OffsiteKey;
-use crate::format::object_loss::ObjectLoss;
+use crate::format::object_key::OffsiteObjectKey;
+use crate::format::object_loss::ObjectLossKind;
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -13,20 +13,20 @@ const VERSION: u32 = 1;
 
 /// An object that accompanies another one, and is named after it with a suffix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CompanionObject {
+pub enum SidecarObjectKind {
     /// Accompanies a manifest, and holds the [`PackReferences`] of its lineage.
-    Needs,
+    References,
     /// Marks a pack or a manifest that a reader found to be corrupt.
-    Damaged,
+    Corrupt,
 }
 
-impl CompanionObject {
-    const ALL: [CompanionObject; 2] = [CompanionObject::Needs, CompanionObject::Damaged];
+impl SidecarObjectKind {
+    const ALL: [SidecarObjectKind; 2] = [SidecarObjectKind::References, SidecarObjectKind::Corrupt];
 
     fn suffix(self) -> &'static str {
         match self {
-            CompanionObject::Needs => ".needs",
-            CompanionObject::Damaged => ".damaged",
+            SidecarObjectKind::References => ".needs",
+            SidecarObjectKind::Corrupt => ".damaged",
         }
     }
 
@@ -38,16 +38,16 @@ impl CompanionObject {
 
     /// Returns the accompanied object, if `name` is a companion of this kind.
     #[must_use]
-    pub fn parse_subject(self, name: &str) -> Option<OffsiteKey> {
+    pub fn parse_subject(self, name: &str) -> Option<OffsiteObjectKey> {
         name.strip_suffix(self.suffix())?.parse().ok()
     }
 
     /// Returns the accompanied object, if `name` is a companion of any kind.
     #[must_use]
-    pub fn parse_any_subject(name: &str) -> Option<OffsiteKey> {
-        CompanionObject::ALL
+    pub fn parse_any_subject(name: &str) -> Option<OffsiteObjectKey> {
+        SidecarObjectKind::ALL
             .iter()
-            .find_map(|beside| beside.parse_subject(name))
+            .find_map(|kind| kind.parse_subject(name))
     }
 }
 
@@ -81,7 +81,7 @@ pub struct ReferencedPack {
     pub sha256: Option<String>,
     /// The problem that the last scrub found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub loss: Option<ObjectLoss>,
+    pub loss: Option<ObjectLossKind>,
     /// Whether the pack has a corruption marker that a later scrub disproved.
     #[serde(default, rename = "whole", skip_serializing_if = "is_false")]
     pub is_whole: bool,
@@ -193,8 +193,8 @@ impl PackReferences {
         let mut needed = Vec::new();
         for (first, last) in &copy.packs {
             // The input is untrusted. A valid backup references no pack twice.
-            let row = self.packs.get(*first as usize..=*last as usize)?;
-            needed.extend(row);
+            let range = self.packs.get(*first as usize..=*last as usize)?;
+            needed.extend(range);
             if needed.len() > self.packs.len() {
                 return None;
             }
@@ -205,22 +205,22 @@ impl PackReferences {
     /// Returns `None` if the JSON is invalid or has another format version.
     #[must_use]
     pub fn from_json(json: &[u8]) -> Option<Self> {
-        let needs: PackReferences = serde_json::from_slice(json).ok()?;
-        (needs.version == VERSION).then_some(needs)
+        let references: PackReferences = serde_json::from_slice(json).ok()?;
+        (references.version == VERSION).then_some(references)
     }
 }
 
 /// Collapses sorted numbers into inclusive ranges.
 #[must_use]
 pub fn to_ranges(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
-    let mut rows: Vec<(u32, u32)> = Vec::new();
+    let mut ranges: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
-        match rows.last_mut() {
+        match ranges.last_mut() {
             Some((_, last)) if last.checked_add(1) == Some(number) => *last = number,
-            _ => rows.push((number, number)),
+            _ => ranges.push((number, number)),
         }
     }
-    rows
+    ranges
 }
 
 #[cfg(test)]
@@ -250,47 +250,52 @@ mod tests {
             sha256: None,
             is_damaged: name == "b",
         });
-        let needs = PackReferences::new(None, packs, copies);
-        let needs = PackReferences::from_json(&serde_json::to_vec(&needs).unwrap()).unwrap();
+        let references = PackReferences::new(None, packs, copies);
+        let references =
+            PackReferences::from_json(&serde_json::to_vec(&references).unwrap()).unwrap();
         let of = |manifest| {
-            let needed = needs.packs_for(manifest)?.into_iter();
+            let needed = references.packs_for(manifest)?.into_iter();
             Some(needed.map(|pack| pack.key.as_str()).collect::<Vec<_>>())
         };
         assert_eq!(of("a").unwrap(), ["pack 3", "pack 4", "pack 7"]);
         assert_eq!(of("b").unwrap(), ["pack 8"]);
         assert_eq!(of("c"), None);
-        assert!(!needs.is_manifest_corrupt("a", 7) && needs.is_manifest_corrupt("a", 6));
-        assert!(needs.is_manifest_corrupt("b", 7) && !needs.is_manifest_corrupt("c", 7));
+        assert!(!references.is_manifest_corrupt("a", 7) && references.is_manifest_corrupt("a", 6));
+        assert!(references.is_manifest_corrupt("b", 7) && !references.is_manifest_corrupt("c", 7));
     }
 
     #[test]
     fn untrusted_ranges_are_bounded() {
-        let rows = vec!["[0,0]"; 100_000].join(",");
-        for rows in [rows.as_str(), "[1,0]", "[0,4294967295]"] {
+        let ranges = vec!["[0,0]"; 100_000].join(",");
+        for ranges in [ranges.as_str(), "[1,0]", "[0,4294967295]"] {
             let json = format!(
-                r#"{{"version":1,"packs":[{{"key":"p","bytes":1}}],"copies":[{{"manifest":"a","packs":[{rows}]}}]}}"#
+                r#"{{"version":1,"packs":[{{"key":"p","bytes":1}}],"copies":[{{"manifest":"a","packs":[{ranges}]}}]}}"#
             );
-            let needs = PackReferences::from_json(json.as_bytes()).unwrap();
-            assert!(needs.packs_for("a").is_none_or(|needed| needed.is_empty()));
+            let references = PackReferences::from_json(json.as_bytes()).unwrap();
+            assert!(
+                references
+                    .packs_for("a")
+                    .is_none_or(|needed| needed.is_empty())
+            );
         }
     }
 
     #[test]
     fn companion_name_resolves_to_its_object() {
         let object = "lifeboat1/h/data/0000000000000001/n-0000000000000002/20270102T150405Z/0000000000000003.age";
-        for beside in CompanionObject::ALL {
-            let name = beside.name(object);
+        for kind in SidecarObjectKind::ALL {
+            let name = kind.name(object);
             assert!(
-                name.parse::<OffsiteKey>().is_err(),
+                name.parse::<OffsiteObjectKey>().is_err(),
                 "older readers ignore it"
             );
             assert_eq!(
-                CompanionObject::parse_any_subject(&name)
+                SidecarObjectKind::parse_any_subject(&name)
                     .unwrap()
                     .to_string(),
                 object
             );
         }
-        assert_eq!(CompanionObject::parse_any_subject(object), None);
+        assert_eq!(SidecarObjectKind::parse_any_subject(object), None);
     }
 }

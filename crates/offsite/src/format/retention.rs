@@ -107,7 +107,7 @@ impl FromStr for OffsiteRetention {
 
     /// Omitted classes default to zero.
     fn from_str(text: &str) -> Result<Self, ParseOffsiteRetentionError> {
-        let wrong = || ParseOffsiteRetentionError(text.chars().take(100).collect());
+        let invalid = || ParseOffsiteRetentionError(text.chars().take(100).collect());
         const NOTHING: OffsiteRetention = OffsiteRetention {
             hours: 0,
             days: 0,
@@ -116,16 +116,16 @@ impl FromStr for OffsiteRetention {
         };
         let mut keep = NOTHING;
         for part in text.split(',') {
-            let (letter, number) = part.split_once('=').ok_or_else(wrong)?;
-            let class = RetentionClass::from_letter(letter.trim()).ok_or_else(wrong)?;
-            let number = number.trim().parse().map_err(|_| wrong())?;
+            let (letter, number) = part.split_once('=').ok_or_else(invalid)?;
+            let class = RetentionClass::from_letter(letter.trim()).ok_or_else(invalid)?;
+            let number = number.trim().parse().map_err(|_| invalid())?;
             if number > MAX_PERIODS {
-                return Err(wrong());
+                return Err(invalid());
             }
             *keep.count_mut(class) = number;
         }
         if keep == NOTHING {
-            return Err(wrong());
+            return Err(invalid());
         }
         Ok(keep)
     }
@@ -145,14 +145,14 @@ impl fmt::Display for OffsiteRetention {
 
 /// The most recent hour, day, week and month that have a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CoveredPeriods {
+pub struct FilledRetentionPeriods {
     hour: Option<i64>,
     day: Option<i64>,
     week: Option<i64>,
     month: Option<i64>,
 }
 
-impl CoveredPeriods {
+impl FilledRetentionPeriods {
     /// Lets the next upload replace the lost backup of this class.
     pub fn forget(&mut self, class: RetentionClass) {
         *self.period_mut(class) = None;
@@ -170,21 +170,21 @@ impl CoveredPeriods {
 
 /// The expiry times of a backup and its new packs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UploadLifetime {
+pub struct UploadExpiryTimes {
     pub class: RetentionClass,
     pub manifest_expires: Timestamp,
     pub packs_expire: Timestamp,
 }
 
-impl UploadLifetime {
+impl UploadExpiryTimes {
     /// Returns the lifetime of a previous incarnation's final backup.
     #[must_use]
     pub fn for_final_backup(now: Timestamp) -> Self {
         let after = |days: u64| {
-            let wait = SignedDuration::from_hours(days as i64 * 24);
-            now.checked_add(wait).unwrap_or(Timestamp::MAX)
+            let duration = SignedDuration::from_hours(days as i64 * 24);
+            now.checked_add(duration).unwrap_or(Timestamp::MAX)
         };
-        UploadLifetime {
+        UploadExpiryTimes {
             class: RetentionClass::Month,
             manifest_expires: after(PREVIOUS_INCARNATION_DAYS),
             packs_expire: after(PREVIOUS_INCARNATION_DAYS + FINAL_BACKUP_SLACK_DAYS),
@@ -200,8 +200,8 @@ const ADDITIONAL_BACKUP_RETENTION: SignedDuration = SignedDuration::from_hours(2
 
 /// Returns how long packs outlive their backup, so that later backups can reuse them. More slack
 /// means fewer repeated uploads but more storage.
-fn slack(stays: SignedDuration) -> SignedDuration {
-    (stays / 4).max(SignedDuration::from_hours(12))
+fn slack(retention: SignedDuration) -> SignedDuration {
+    (retention / 4).max(SignedDuration::from_hours(12))
 }
 
 impl OffsiteRetention {
@@ -223,14 +223,14 @@ impl OffsiteRetention {
     /// Returns the retention period of a class's packs, or `None` if it is disabled.
     pub(crate) fn pack_retention(self, class: RetentionClass) -> Option<SignedDuration> {
         self.backup_retention(class)
-            .map(|stays| stays + slack(stays))
+            .map(|retention| retention + slack(retention))
     }
 
     /// Returns how long after its upload an object of this class can be needed, or `None` if the
     /// class has no objects.
     #[must_use]
     pub fn max_object_age(self, class: RetentionClass) -> Option<SignedDuration> {
-        let usual = self.pack_retention(class);
+        let regular = self.pack_retention(class);
         // Additional and final backups exist regardless of the policy.
         let other = match class {
             RetentionClass::Hour => {
@@ -242,7 +242,7 @@ impl OffsiteRetention {
             }
             RetentionClass::Day | RetentionClass::Week => None,
         };
-        usual.max(other)
+        regular.max(other)
     }
 
     /// Returns the lifetime of the longest class whose current period has no backup yet, and
@@ -251,33 +251,38 @@ impl OffsiteRetention {
     /// Any period other than the marked one counts as new, even an earlier one: a clock that was
     /// temporarily wrong must not prevent backups.
     #[must_use]
-    pub fn assign_lifetime(self, now: Timestamp, marks: &mut CoveredPeriods) -> UploadLifetime {
-        let mut found = None;
+    pub fn assign_lifetime(
+        self,
+        now: Timestamp,
+        marks: &mut FilledRetentionPeriods,
+    ) -> UploadExpiryTimes {
+        let mut selected = None;
         for class in RetentionClass::ALL.into_iter().rev() {
             let index = Some(class.index(now));
             let mark = marks.period_mut(class);
-            let stays = self.backup_retention(class);
+            let retention = self.backup_retention(class);
             // Leave a disabled class unmarked, because it may be enabled later.
-            let Some(stays) = stays else { continue };
-            if *mark != index && found.is_none() {
-                found = Some((class, stays));
+            let Some(retention) = retention else { continue };
+            if *mark != index && selected.is_none() {
+                selected = Some((class, retention));
             }
             *mark = index;
         }
         // An additional backup never outlives the first one of its hour.
-        let further = || {
+        let additional = || {
             self.backup_retention(RetentionClass::Hour)
-                .map_or(ADDITIONAL_BACKUP_RETENTION, |stays| {
-                    stays.min(ADDITIONAL_BACKUP_RETENTION)
+                .map_or(ADDITIONAL_BACKUP_RETENTION, |retention| {
+                    retention.min(ADDITIONAL_BACKUP_RETENTION)
                 })
         };
-        let (class, stays) = found.unwrap_or_else(|| (RetentionClass::Hour, further()));
-        let after = |time: Timestamp, wait| time.checked_add(wait).unwrap_or(Timestamp::MAX);
-        let manifest_expires = after(now, stays);
-        UploadLifetime {
+        let (class, retention) = selected.unwrap_or_else(|| (RetentionClass::Hour, additional()));
+        let after =
+            |time: Timestamp, duration| time.checked_add(duration).unwrap_or(Timestamp::MAX);
+        let manifest_expires = after(now, retention);
+        UploadExpiryTimes {
             class,
             manifest_expires,
-            packs_expire: after(manifest_expires, slack(stays)),
+            packs_expire: after(manifest_expires, slack(retention)),
         }
     }
 }
@@ -288,7 +293,7 @@ mod tests {
 
     #[test]
     fn one_backup_per_period_is_retained() {
-        let mut marks = CoveredPeriods::default();
+        let mut marks = FilledRetentionPeriods::default();
         let start: Timestamp = "2026-11-01T00:00:00Z".parse().unwrap();
         let mut kept = Vec::new();
         for quarter in 0..4 * 24 * 90 {
@@ -304,8 +309,8 @@ mod tests {
             .filter(|(_, lifetime)| lifetime.manifest_expires > last)
             .collect();
         let ages = |from: i64, to: i64| {
-            let of = there.iter().filter(|(made, _)| {
-                let hours = last.duration_since(*made).as_hours();
+            let of = there.iter().filter(|(created, _)| {
+                let hours = last.duration_since(*created).as_hours();
                 (from..to).contains(&hours)
             });
             of.count()
@@ -323,7 +328,7 @@ mod tests {
 
     #[test]
     fn newly_enabled_class_applies_immediately() {
-        let mut marks = CoveredPeriods::default();
+        let mut marks = FilledRetentionPeriods::default();
         let now: Timestamp = "2026-11-20T10:00:00Z".parse().unwrap();
         let hours: OffsiteRetention = "h=48".parse().unwrap();
         assert_eq!(
@@ -338,7 +343,7 @@ mod tests {
 
     #[test]
     fn clock_ahead_does_not_prevent_backups() {
-        let mut marks = CoveredPeriods::default();
+        let mut marks = FilledRetentionPeriods::default();
         let now: Timestamp = "2026-11-20T10:00:00Z".parse().unwrap();
         let ahead = now + SignedDuration::from_hours(24 * 365);
         assert_eq!(
@@ -365,8 +370,8 @@ mod tests {
             " d = 3 ".parse::<OffsiteRetention>().unwrap().to_string(),
             "h=0,d=3,w=0,m=0"
         );
-        for wrong in ["", "48", "x=1", "h=-1", "h=1001", "h=1;d=2", "d=0,m=0"] {
-            assert!(wrong.parse::<OffsiteRetention>().is_err(), "{wrong}");
+        for invalid in ["", "48", "x=1", "h=-1", "h=1001", "h=1;d=2", "d=0,m=0"] {
+            assert!(invalid.parse::<OffsiteRetention>().is_err(), "{invalid}");
         }
     }
 }

@@ -11,9 +11,9 @@ pub fn is_single_succession<'c>(oldest_first: impl Iterator<Item = &'c OffsiteBa
     let mut of_any = None;
     let (mut changes, mut changes_of_nodes) = (BTreeSet::new(), BTreeSet::new());
     for copy in oldest_first {
-        let cluster = copy.key.holder.cluster;
+        let cluster = copy.key.lineage.cluster;
         let change = |before: Option<u64>| Some((before.filter(|id| *id != cluster)?, cluster));
-        changes_of_nodes.extend(change(of_node.insert(&copy.key.holder.node, cluster)));
+        changes_of_nodes.extend(change(of_node.insert(&copy.key.lineage.node, cluster)));
         // An ID can recur, because etcd derives it from addresses. But a restore never yields the
         // same ID twice, so a repeated transition means concurrent clusters.
         if change(of_any.replace(cluster)).is_some_and(|change| !changes.insert(change)) {
@@ -27,7 +27,7 @@ pub fn is_single_succession<'c>(oldest_first: impl Iterator<Item = &'c OffsiteBa
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::format::OffsiteKey;
+    use crate::format::OffsiteObjectKey;
 
     /// Builds backups from node, cluster, hour and revision.
     pub(crate) fn copies(all: &[(&str, u64, u32, i64)]) -> Vec<OffsiteBackup> {
@@ -37,8 +37,8 @@ pub(crate) mod tests {
                 "h/manifest/{cluster:016x}/{node}-0000000000000001/20270102T150405Z/{backup}-r{revision}.age"
             );
             OffsiteBackup {
-                key: OffsiteKey::parse_relative(&name).unwrap(),
-                made: backup.clone(),
+                key: OffsiteObjectKey::parse_relative(&name).unwrap(),
+                created: backup.clone(),
                 backup,
                 revision: *revision,
                 bytes: 1,

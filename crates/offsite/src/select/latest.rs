@@ -5,15 +5,15 @@ use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::cluster_backups::GROUP_WINDOW;
 use crate::download::backup::load_manifest;
 use crate::download::error::FetchError;
-use crate::encryption::Identities;
-use crate::select::candidates::{is_other_cluster, is_superseded, to_candidates};
+use crate::encryption::AgeIdentities;
+use crate::select::incarnation_candidates::{is_other_cluster, is_superseded, to_candidates};
 use crate::select::stale_members::{exclude_partitioned, exclude_stale};
 use crate::store::{Store, StoreError};
 use jiff::SignedDuration;
 use policy::metadata::BackupMetadata;
 use policy::retention::rules::BackupCandidate;
-use policy::selection;
-use policy::selection::is_settled;
+use policy::select_latest;
+use policy::select_latest::is_settled;
 use repository::directory::parse_backup_time;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ pub struct LatestOffsiteBackup {
 pub fn resolve_latest(
     store: &dyn Store,
     copies: &[&OffsiteBackup],
-    identities: Option<&Identities>,
+    identities: Option<&AgeIdentities>,
     signer: Option<&str>,
 ) -> Result<Option<LatestOffsiteBackup>, FetchError> {
     let Some(newest) = copies.first() else {
@@ -62,7 +62,7 @@ pub fn resolve_latest(
     let ends = incarnation_ends(copies);
     let read = |copy: &OffsiteBackup| -> Result<BackupMetadata, FetchError> {
         let head = load_manifest(store, &copy.key, identities, signer)?.head;
-        BackupMetadata::from_json(head.record.as_bytes()).map_err(|source| FetchError::Record {
+        BackupMetadata::from_json(head.record.as_bytes()).map_err(|source| FetchError::Metadata {
             name: copy.key.to_string(),
             source,
         })
@@ -76,16 +76,16 @@ pub fn resolve_latest(
         return Ok(Some(found));
     };
     // Identically configured clusters have the same ID, even if they run concurrently.
-    let began = record.life.clone();
+    let began = record.incarnation.clone();
     for rival in &rivals {
         // A renamed node never uploaded under both names at once.
-        let is_beside = copies
-            .iter()
-            .any(|copy| copy.key.holder.node == newest.key.holder.node && copy.made <= rival.made);
+        let is_beside = copies.iter().any(|copy| {
+            copy.key.lineage.node == newest.key.lineage.node && copy.created <= rival.created
+        });
         if is_beside && read(rival).is_ok_and(|other| other.member.id == record.member.id) {
-            return Err(FetchError::Servers {
-                one: newest.key.holder.node.clone(),
-                other: rival.key.holder.node.clone(),
+            return Err(FetchError::MultipleServers {
+                one: newest.key.lineage.node.clone(),
+                other: rival.key.lineage.node.clone(),
             });
         }
     }
@@ -102,7 +102,7 @@ pub fn resolve_latest(
     }
     let at_work = rivals.into_iter().filter(|rival| {
         // Incarnations that ended before this one began are handled below.
-        began.as_ref().is_some_and(|began| rival.made > *began)
+        began.as_ref().is_some_and(|began| rival.created > *began)
     });
     for rival in at_work {
         if let Ok(other) = read(rival)
@@ -137,10 +137,10 @@ pub fn resolve_latest(
     let first = first.filter(|first| *first != *newest);
     let first = first.and_then(|first| Some((first, read(first).ok()?)));
     // A restore with a revision bump does not show in the names.
-    known.extend(first.filter(|(_, first)| began.is_none() || first.life == began));
+    known.extend(first.filter(|(_, first)| began.is_none() || first.incarnation == began));
     let seems_settled = is_settled(&to_candidates(&known));
     let can_be_meant = |end: &&OffsiteBackup| {
-        let apart = parse_backup_time(&newest.made).zip(parse_backup_time(&end.made));
+        let apart = parse_backup_time(&newest.created).zip(parse_backup_time(&end.created));
         let is_old = apart.is_some_and(|(newest, end)| newest.duration_since(end) > RECENT_WINDOW);
         end != newest && !(seems_settled && is_old)
     };
@@ -151,12 +151,12 @@ pub fn resolve_latest(
         .take(MAX_MANIFEST_READS)
     {
         let is_earlier = |copy: &&&OffsiteBackup| {
-            let (one, other) = (&copy.key.holder, &end.key.holder);
+            let (one, other) = (&copy.key.lineage, &end.key.lineage);
             // The final backup of a previous cluster has its own lineage.
             let is_of_life = one == other
                 || end.key.is_final_backup()
                     && (one.cluster, &one.node) == (other.cluster, &other.node);
-            is_of_life && copy.made <= end.made && copy.key != end.key
+            is_of_life && copy.created <= end.created && copy.key != end.key
         };
         let mut earlier = copies
             .iter()
@@ -189,7 +189,7 @@ pub fn resolve_latest(
         let (copy, record) = known.find(|(copy, _)| copy.key.relative_name() == wanted.name)?;
         Some((OffsiteBackup::clone(copy), record.clone()))
     };
-    let latest = selection::select_latest(&candidates, |one| one.cluster_uid.clone());
+    let latest = select_latest::select_latest(&candidates, |one| one.cluster_uid.clone());
     let Some(latest) = latest else {
         return Ok(Some(found));
     };
@@ -220,26 +220,26 @@ fn find_concurrent_server<'c>(
     copies: &[&'c OffsiteBackup],
 ) -> Option<(&'c OffsiteBackup, bool)> {
     let of_node = copies.iter().filter(|copy| {
-        copy.key.holder.node == newest.key.holder.node && !copy.key.is_final_backup()
+        copy.key.lineage.node == newest.key.lineage.node && !copy.key.is_final_backup()
     });
-    let is_own = |copy: &OffsiteBackup| copy.key.holder == newest.key.holder;
-    let of_node = of_node.filter(|copy| copy.key.holder.cluster == newest.key.holder.cluster);
+    let is_own = |copy: &OffsiteBackup| copy.key.lineage == newest.key.lineage;
+    let of_node = of_node.filter(|copy| copy.key.lineage.cluster == newest.key.lineage.cluster);
     let first = of_node.clone().rfind(|copy| is_own(copy))?;
-    let now = parse_backup_time(&newest.made)?;
+    let now = parse_backup_time(&newest.created)?;
     let other = of_node.clone().find(|copy| {
-        let is_known = parse_backup_time(&copy.made)
-            .is_some_and(|made| now.duration_since(made) <= RECENT_WINDOW);
-        !is_own(copy) && is_known && copy.made > first.made
+        let is_known = parse_backup_time(&copy.created)
+            .is_some_and(|created| now.duration_since(created) <= RECENT_WINDOW);
+        !is_own(copy) && is_known && copy.created > first.created
     })?;
     let has_fallen = |newer: &OffsiteBackup, older: &OffsiteBackup| {
-        let apart = parse_backup_time(&newer.made).zip(parse_backup_time(&older.made));
+        let apart = parse_backup_time(&newer.created).zip(parse_backup_time(&older.created));
         // Two backup runs can overtake each other.
         let is_later =
             apart.is_some_and(|(newer, older)| newer.duration_since(older) > GROUP_WINDOW);
         is_later && newer.revision < older.revision
     };
     let others = of_node.clone();
-    let others = others.filter(|copy| copy.key.holder == other.key.holder);
+    let others = others.filter(|copy| copy.key.lineage == other.key.lineage);
     let mut own = of_node
         .filter(|copy| is_own(copy))
         .take(MAX_COMPARED_BACKUPS);
@@ -254,17 +254,17 @@ fn find_concurrent_server<'c>(
 fn newest_of_other_nodes<'c>(copies: &[&'c OffsiteBackup]) -> Vec<&'c OffsiteBackup> {
     let newest = copies
         .first()
-        .and_then(|newest| parse_backup_time(&newest.made));
+        .and_then(|newest| parse_backup_time(&newest.created));
     let mut seen: BTreeSet<_> = copies
         .first()
-        .map(|one| &one.key.holder.node)
+        .map(|one| &one.key.lineage.node)
         .into_iter()
         .collect();
     let others = copies.iter().filter(|copy| {
-        let apart = newest.zip(parse_backup_time(&copy.made));
+        let apart = newest.zip(parse_backup_time(&copy.created));
         let is_now =
             apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= ACTIVE_WINDOW);
-        is_now && seen.insert(&copy.key.holder.node)
+        is_now && seen.insert(&copy.key.lineage.node)
     });
     others.take(MAX_MANIFEST_READS).copied().collect()
 }
@@ -276,16 +276,16 @@ fn incarnation_ends<'c>(copies: &[&'c OffsiteBackup]) -> Vec<&'c OffsiteBackup> 
     let mut seen = BTreeSet::new();
     let mut ends = Vec::new();
     for copy in copies {
-        let node = copy.key.holder.node.as_str();
+        let node = copy.key.lineage.node.as_str();
         let is_end = later.insert(node, copy).is_none_or(|later| {
-            later.revision < copy.revision || later.key.holder != copy.key.holder
+            later.revision < copy.revision || later.key.lineage != copy.key.lineage
         });
         // A backup can be uploaded several times.
         if is_end && seen.insert((node, copy.backup.as_str())) {
             ends.push(*copy);
         }
     }
-    let nodes: BTreeSet<_> = ends.iter().map(|end| &end.key.holder.node).collect();
+    let nodes: BTreeSet<_> = ends.iter().map(|end| &end.key.lineage.node).collect();
     let highest = ends.iter().map(|end| end.revision).max();
     // If each node has one and the newest has the highest revision, there is no ambiguity.
     // Otherwise a node may have been renamed.
@@ -300,7 +300,7 @@ fn first_of_incarnation<'c>(copies: &[&'c OffsiteBackup]) -> Option<&'c OffsiteB
     let newest = copies.first()?;
     let own = copies
         .iter()
-        .filter(|copy| copy.key.holder == newest.key.holder);
+        .filter(|copy| copy.key.lineage == newest.key.lineage);
     let mut first = *newest;
     for copy in own {
         if copy.revision > first.revision {
@@ -314,7 +314,7 @@ fn first_of_incarnation<'c>(copies: &[&'c OffsiteBackup]) -> Option<&'c OffsiteB
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::OffsiteKey;
+    use crate::format::OffsiteObjectKey;
 
     /// Newest first: node, lineage, backup and revision.
     fn copies(all: &[(&str, u64, &str, i64)]) -> Vec<OffsiteBackup> {
@@ -323,10 +323,10 @@ mod tests {
                 "h/manifest/0000000000000001/{node}-{lineage:016x}/20270102T150405Z/{backup}-r{revision}.age"
             );
             OffsiteBackup {
-                key: OffsiteKey::parse_relative(&name).unwrap(),
+                key: OffsiteObjectKey::parse_relative(&name).unwrap(),
                 backup: (*backup).into(),
                 revision: *revision,
-                made: (*backup).into(),
+                created: (*backup).into(),
                 bytes: 1,
                 is_marked: false,
                 arrived_at: None,

@@ -3,10 +3,10 @@
 //! [`latest`] makes the choice, [`stale_members`] detects nodes with outdated data, and
 //! [`cluster_succession`] follows a cluster across restores.
 
-mod candidates;
 pub mod cluster_succession;
+mod incarnation_candidates;
 pub mod latest;
-mod newer_backups;
+mod newer_data_check;
 pub mod notice;
-pub mod request;
+pub mod resolve_and_download;
 pub mod stale_members;

@@ -7,7 +7,7 @@ use std::path::Path;
 use text::shell::ShellCommand;
 
 /// Receives each notice as it arises.
-pub type NoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
+pub type SelectionNoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
 
 /// Something that the user should know, but that does not prevent the download.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +21,7 @@ pub enum SelectionNotice<'n> {
     Skipped(&'n FetchError),
     #[error(
         "using backup {} from node {} (revision {}) instead of the one you specified",
-        .0.backup, .0.key.holder.node, .0.revision
+        .0.backup, .0.key.lineage.node, .0.revision
     )]
     Corresponding(&'n OffsiteBackup),
     #[error(
@@ -36,8 +36,8 @@ pub enum SelectionNotice<'n> {
         "warning: node {} has a more recent off-site backup ({}). The data from node {} \
          has not changed since backup {} and may be out of date. To use the more recent backup, \
          specify `{}` or URL#NODE",
-        .newer.key.holder.node, .newer.backup, .chosen.key.holder.node, .unchanged_since.backup,
-        ShellCommand::fragment().option("--node", &.newer.key.holder.node)
+        .newer.key.lineage.node, .newer.backup, .chosen.key.lineage.node, .unchanged_since.backup,
+        ShellCommand::fragment().option("--node", &.newer.key.lineage.node)
     )]
     NewerOnOtherNode {
         chosen: &'n OffsiteBackup,
@@ -66,7 +66,7 @@ pub enum SelectionNotice<'n> {
     #[error(
         "warning: the etcd member on node {} had no quorum when backup {} was taken, so changes \
          after revision {} may be missing. {}",
-        .copy.key.holder.node, .copy.backup, .copy.revision, quorum_advice(*.newer, .store)
+        .copy.key.lineage.node, .copy.backup, .copy.revision, quorum_advice(*.newer, .store)
     )]
     NoQuorum {
         copy: &'n OffsiteBackup,
@@ -76,7 +76,7 @@ pub enum SelectionNotice<'n> {
     #[error(
         "warning: the most recent off-site backup, {}, is not restorable; using {} from \
          node {} instead. Cause: {error}",
-        .newest.backup, .used.backup, .used.key.holder.node
+        .newest.backup, .used.backup, .used.key.lineage.node
     )]
     Fallback {
         newest: &'n OffsiteBackup,
@@ -90,7 +90,7 @@ fn quorum_advice(newer: Option<&OffsiteBackup>, store: &str) -> String {
         Some(newer) => format!(
             "Backup {} from {} has more recent data (revision {}). To use that backup, specify \
              its name without selecting a node",
-            newer.backup, newer.key.holder.node, newer.revision
+            newer.backup, newer.key.lineage.node, newer.revision
         ),
         None => format!(
             "If the other members kept running, their backups may be more recent; run `{}` to \

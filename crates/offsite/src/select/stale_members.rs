@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const STALE_AFTER: SignedDuration = SignedDuration::from_hours(2);
 
 fn node(copy: &OffsiteBackup) -> &str {
-    &copy.key.holder.node
+    &copy.key.lineage.node
 }
 
 /// Returns the node's first backup with the same data as `newest`, and the backup before that.
@@ -18,7 +18,7 @@ fn unchanged_since<'c>(
     newest: &'c OffsiteBackup,
     copies: &[&'c OffsiteBackup],
 ) -> (&'c OffsiteBackup, Option<&'c OffsiteBackup>) {
-    let data = |copy: &OffsiteBackup| (copy.key.holder.cluster, copy.revision);
+    let data = |copy: &OffsiteBackup| (copy.key.lineage.cluster, copy.revision);
     let mut first = newest;
     for copy in copies.iter().filter(|copy| node(copy) == node(newest)) {
         if data(copy) != data(newest) {
@@ -38,15 +38,20 @@ pub(crate) fn exclude_partitioned<'c>(
     let (first, before) = unchanged_since(newest, copies);
     // After a restore or rebuild, the member with the higher revision is the stale one.
     let has_fallen = before.is_some_and(|before| before.revision > first.revision);
-    let meanwhile = || copies.iter().take_while(|copy| copy.made > first.made);
+    let meanwhile = || {
+        copies
+            .iter()
+            .take_while(|copy| copy.created > first.created)
+    };
     let mut revisions = BTreeMap::new();
     let have_gone_on = meanwhile().any(|other| {
-        let later = revisions.insert(&other.key.holder, other.revision);
+        let later = revisions.insert(&other.key.lineage, other.revision);
         let is_ahead = other.revision > newest.revision && !has_fallen;
-        other.key.holder.cluster == newest.key.holder.cluster
+        other.key.lineage.cluster == newest.key.lineage.cluster
             && (is_ahead || later.is_some_and(|later| later > other.revision))
     });
-    let is_news = |copy: &&OffsiteBackup| node(copy) != node(newest) || copy.made <= first.made;
+    let is_news =
+        |copy: &&OffsiteBackup| node(copy) != node(newest) || copy.created <= first.created;
     have_gone_on.then(|| copies.iter().copied().filter(is_news).collect())
 }
 
@@ -60,13 +65,13 @@ pub(crate) fn exclude_stale<'c>(
 ) -> Option<(&'c OffsiteBackup, Vec<&'c OffsiteBackup>)> {
     let newest = copies.first()?;
     let is_own = |copy: &OffsiteBackup| node(copy) == node(newest);
-    let recent = copies.iter().take_while(|copy| *copy.made > *since);
+    let recent = copies.iter().take_while(|copy| *copy.created > *since);
     let mut others = recent
-        .filter(|other| !is_own(other) && other.key.holder.cluster == newest.key.holder.cluster);
+        .filter(|other| !is_own(other) && other.key.lineage.cluster == newest.key.lineage.cluster);
     let was_left = others.clone().next().filter(|other| {
         let before = copies
             .iter()
-            .find(|own| is_own(own) && own.made < other.made);
+            .find(|own| is_own(own) && own.created < other.created);
         let mut earlier = others.clone().filter(|copy| node(copy) == node(other));
         // Only the Kubernetes cluster UID distinguishes this from a rebuilt cluster.
         let has_fallen = has_uid && earlier.any(|copy| copy.revision > other.revision);
@@ -76,7 +81,7 @@ pub(crate) fn exclude_stale<'c>(
         })
     });
     let ahead = was_left.or_else(|| others.find(|other| other.revision > newest.revision))?;
-    let counts = |copy: &&OffsiteBackup| !is_own(copy) || copy.made < ahead.made;
+    let counts = |copy: &&OffsiteBackup| !is_own(copy) || copy.created < ahead.created;
     Some((ahead, copies.iter().copied().filter(counts).collect()))
 }
 
@@ -88,15 +93,20 @@ pub fn nearest_with_higher_revision<'c>(
     copies: &'c [OffsiteBackup],
     since: &str,
 ) -> Option<&'c OffsiteBackup> {
-    let made = parse_backup_time(&than.made)?;
+    let created = parse_backup_time(&than.created)?;
     let more = copies.iter().filter(|copy| {
-        copy.key.holder.cluster == than.key.holder.cluster
+        copy.key.lineage.cluster == than.key.lineage.cluster
             && node(copy) != node(than)
             && copy.revision > than.revision
-            && *copy.made > *since
+            && *copy.created > *since
     });
-    let apart =
-        |copy: &OffsiteBackup| Some(parse_backup_time(&copy.made)?.duration_since(made).abs());
+    let apart = |copy: &OffsiteBackup| {
+        Some(
+            parse_backup_time(&copy.created)?
+                .duration_since(created)
+                .abs(),
+        )
+    };
     let timed = more.filter_map(|copy| Some((apart(copy)?, copy)));
     Some(timed.min_by_key(|(apart, _)| *apart)?.1)
 }
@@ -115,7 +125,7 @@ pub fn sort_by_highest_revision(copies: &mut [OffsiteBackup]) {
 }
 
 /// A backup from another node with much newer data.
-pub struct NewerNodeBackup<'c> {
+pub struct NewerPeerBackup<'c> {
     pub copy: &'c OffsiteBackup,
     /// The first backup with the same data as the chosen one.
     pub unchanged_since: &'c OffsiteBackup,
@@ -127,37 +137,37 @@ pub struct NewerNodeBackup<'c> {
 pub fn find_newer_on_other_node<'c>(
     chosen: &OffsiteBackup,
     copies: &[&'c OffsiteBackup],
-) -> Option<NewerNodeBackup<'c>> {
-    let cluster = chosen.key.holder.cluster;
+) -> Option<NewerPeerBackup<'c>> {
+    let cluster = chosen.key.lineage.cluster;
     let is_own =
-        |copy: &OffsiteBackup, id| node(copy) == node(chosen) && copy.key.holder.cluster == id;
+        |copy: &OffsiteBackup, id| node(copy) == node(chosen) && copy.key.lineage.cluster == id;
     let from = copies.iter().position(|copy| is_own(copy, cluster))?;
     let older = copies.get(from..)?;
     // Do not warn if the user chose an older backup.
     let own = older.first().filter(|own| own.backup == chosen.backup)?;
     let (unchanged_since, _) = unchanged_since(own, older);
-    let since = parse_backup_time(&unchanged_since.made)?;
+    let since = parse_backup_time(&unchanged_since.created)?;
     let copy = *copies.iter().find(|copy| node(copy) != node(chosen))?;
     let of_its_node = copies.iter().filter(|other| node(other) == node(copy));
-    let clusters = of_its_node.map(|other| other.key.holder.cluster);
+    let clusters = of_its_node.map(|other| other.key.lineage.cluster);
     let earlier: BTreeSet<_> = clusters
-        .skip_while(|id| *id == copy.key.holder.cluster)
+        .skip_while(|id| *id == copy.key.lineage.cluster)
         .collect();
-    let has_more = match copy.key.holder.cluster == cluster {
+    let has_more = match copy.key.lineage.cluster == cluster {
         true => copy.revision > chosen.revision,
         // This node has joined the other cluster too.
         false
             if copies
                 .iter()
-                .any(|own| is_own(own, copy.key.holder.cluster)) =>
+                .any(|own| is_own(own, copy.key.lineage.cluster)) =>
         {
             false
         }
         // Two clusters that share this node name would alternate.
-        false => earlier.contains(&cluster) && !earlier.contains(&copy.key.holder.cluster),
+        false => earlier.contains(&cluster) && !earlier.contains(&copy.key.lineage.cluster),
     };
-    let is_later = parse_backup_time(&copy.made)?.duration_since(since) > STALE_AFTER;
-    (has_more && is_later).then_some(NewerNodeBackup {
+    let is_later = parse_backup_time(&copy.created)?.duration_since(since) > STALE_AFTER;
+    (has_more && is_later).then_some(NewerPeerBackup {
         copy,
         unchanged_since,
     })

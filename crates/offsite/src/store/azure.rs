@@ -3,20 +3,20 @@
 use super::http::retry_config;
 use super::object_store::BucketClients;
 use super::settings::StoreVariables;
-use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
-use crate::store::env_values::check_url;
+use crate::store::client_options::{BucketClientError, BucketClientOptions};
+use crate::store::env_validation::check_url;
 use ::object_store::azure::{AzureConfigKey as Config, MicrosoftAzureBuilder};
 use std::sync::Arc;
 
 pub(super) fn clients(
-    opening: BucketClientOptions<'_>,
+    options: BucketClientOptions<'_>,
 ) -> Result<BucketClients, BucketClientError> {
-    let account = Account::from_variables(opening.variables)?;
+    let account = Account::from_variables(options.variables)?;
     let builder = MicrosoftAzureBuilder::new()
-        .with_container_name(opening.bucket)
+        .with_container_name(options.bucket)
         .with_account(account.name)
         .with_retry(retry_config())
-        .with_http_connector(opening.connector.clone());
+        .with_http_connector(options.connector.clone());
     let builder = match account.endpoint {
         Some(endpoint) => builder.with_endpoint(endpoint.trim_end_matches('/').into()),
         None => builder,
@@ -25,16 +25,16 @@ pub(super) fn clients(
     let builder = identity.fold(builder, |builder, (key, value)| {
         builder.with_config(key, value)
     });
-    let usual = builder.clone().build()?;
+    let standard = builder.clone().build()?;
     // Both clients share one credential cache.
-    let damaging = builder
-        .with_credentials(usual.credentials().clone())
-        .with_http_connector(opening.connector.corrupting());
+    let corrupting = builder
+        .with_credentials(standard.credentials().clone())
+        .with_http_connector(options.connector.corrupting());
     Ok(BucketClients {
-        usual: Arc::new(usual),
-        damaging: Arc::new(damaging.build()?),
+        standard: Arc::new(standard),
+        corrupting: Arc::new(corrupting.build()?),
         locking: None,
-        removing: None,
+        remover: None,
     })
 }
 
@@ -99,10 +99,10 @@ impl Account {
 
     /// <https://learn.microsoft.com/azure/storage/common/storage-configure-connection-string>
     fn from_connection_string(text: &str) -> Result<Self, BucketClientError> {
-        let get = |wanted: &str| {
+        let get = |field: &str| {
             let mut parts = text.split(';').filter_map(|part| part.split_once('='));
-            let found = parts.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
-            found.map(|(_, value)| value.trim().to_string())
+            let pair = parts.find(|(name, _)| name.trim().eq_ignore_ascii_case(field));
+            pair.map(|(_, value)| value.trim().to_string())
         };
         let incomplete = |missing: &str| {
             // Do not show the string, which contains a secret.
@@ -118,14 +118,14 @@ impl Account {
         let sas = || get("SharedAccessSignature").map(|sas| (Config::SasKey, sas));
         let identity = key.or_else(sas);
         let identity = identity.ok_or_else(|| incomplete("AccountKey"))?;
-        let usual = || {
+        let default_endpoint = || {
             let protocol = get("DefaultEndpointsProtocol").unwrap_or("https".into());
             Some(format!(
                 "{protocol}://{name}.blob.{}",
                 get("EndpointSuffix")?
             ))
         };
-        let endpoint = endpoint.or_else(usual);
+        let endpoint = endpoint.or_else(default_endpoint);
         if let Some(endpoint) = &endpoint {
             check_url("the endpoint in AZURE_STORAGE_CONNECTION_STRING", endpoint)
                 .map_err(|error| BucketClientError::Setting(error.0))?;
@@ -150,10 +150,10 @@ mod tests {
 
     #[test]
     fn parses_portal_connection_strings() {
-        let usual = "DefaultEndpointsProtocol=https;AccountName=a;AccountKey=a2V5==;EndpointSuffix=core.example";
+        let standard = "DefaultEndpointsProtocol=https;AccountName=a;AccountKey=a2V5==;EndpointSuffix=core.example";
         let endpoint = Some("https://a.blob.core.example".to_string());
         let (name, key) = ("a".to_string(), "a2V5==".to_string());
-        assert_eq!(account(usual), Some((name, endpoint, key)));
+        assert_eq!(account(standard), Some((name, endpoint, key)));
         let shared =
             "BlobEndpoint=https://b.blob.core.example/;SharedAccessSignature=sv=1&sig=x%3D";
         let (name, endpoint, secret) = account(shared).unwrap();

@@ -3,7 +3,7 @@
 use super::interface::{MAX_LISTED, PutOutcome, Store, StoreError, StoredObject};
 use bytes::Bytes;
 use disk::durable_file;
-use disk::progress::{NoopMonitor, ProgressMonitor, ThrottledMonitor};
+use disk::progress::{NoopMonitor, ProgressMonitor, RateLimitingMonitor};
 use disk::regular_file::read_small;
 use std::fs::Metadata;
 use std::io::{self, Read, Seek};
@@ -20,7 +20,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 pub(super) struct DirectoryStore {
     root: PathBuf,
     /// The rate limit also applies here, because a share uses the network.
-    pace: ThrottledMonitor,
+    throttle: RateLimitingMonitor,
     /// The filesystem seen on first access.
     device: OnceLock<u64>,
 }
@@ -30,20 +30,20 @@ impl DirectoryStore {
     pub(super) fn new(root: &Path, max_bytes_per_s: Option<u64>) -> Self {
         DirectoryStore {
             root: root.into(),
-            pace: ThrottledMonitor::new(Arc::new(NoopMonitor), max_bytes_per_s),
+            throttle: RateLimitingMonitor::new(Arc::new(NoopMonitor), max_bytes_per_s),
             device: OnceLock::new(),
         }
     }
 
     /// Fails if the disk or share is not mounted. It must not look empty or be written to.
-    fn check_root(&self, what: &'static str) -> Result<(), StoreError> {
+    fn check_root(&self, action: &'static str) -> Result<(), StoreError> {
         let failed = |problem: &str| StoreError::Failed {
             store: self.name(),
-            what,
+            action,
             name: "backups".into(),
             problem: problem.into(),
         };
-        let io_error = self.map_io_error(what, "backups");
+        let io_error = self.map_io_error(action, "backups");
         let listed = none_if_missing(std::fs::read_dir(&self.root)).map_err(&io_error)?;
         if listed.is_none() {
             return Err(failed(
@@ -62,16 +62,16 @@ impl DirectoryStore {
     /// Returns all files below a directory, which need not exist.
     fn files(&self, dir: &str) -> Result<Vec<(String, Metadata)>, StoreError> {
         self.check_root("list")?;
-        let mut found = Vec::new();
-        let mut waiting = vec![dir.to_string()];
-        while let Some(dir) = waiting.pop() {
+        let mut objects = Vec::new();
+        let mut pending = vec![dir.to_string()];
+        while let Some(dir) = pending.pop() {
             for (name, metadata) in self.entries(&dir)? {
                 if metadata.is_dir() {
-                    waiting.push(name);
+                    pending.push(name);
                 } else if metadata.is_file() {
-                    found.push((name, metadata));
+                    objects.push((name, metadata));
                 }
-                if found.len() > MAX_LISTED {
+                if objects.len() > MAX_LISTED {
                     return Err(StoreError::TooMany {
                         store: self.name(),
                         name: dir,
@@ -80,7 +80,7 @@ impl DirectoryStore {
                 }
             }
         }
-        Ok(found)
+        Ok(objects)
     }
 
     fn entries(&self, dir: &str) -> Result<Vec<(String, Metadata)>, StoreError> {
@@ -88,7 +88,7 @@ impl DirectoryStore {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(self.map_io_error("list", dir))?,
         };
-        let mut found = Vec::new();
+        let mut children = Vec::new();
         for entry in entries {
             let entry = entry.map_err(self.map_io_error("list", dir))?;
             let Ok(name) = entry.file_name().into_string() else {
@@ -98,13 +98,13 @@ impl DirectoryStore {
             if let Some(metadata) =
                 none_if_missing(entry.metadata()).map_err(self.map_io_error("list", &name))?
             {
-                found.push((name, metadata));
+                children.push((name, metadata));
             }
         }
-        Ok(found)
+        Ok(children)
     }
 
-    fn map_io_error(&self, what: &'static str, name: &str) -> impl Fn(io::Error) -> StoreError {
+    fn map_io_error(&self, action: &'static str, name: &str) -> impl Fn(io::Error) -> StoreError {
         let (store, name) = (self.name(), name.to_string());
         move |error| {
             let (store, name, problem) = (store.clone(), name.clone(), error.to_string());
@@ -115,13 +115,13 @@ impl DirectoryStore {
                 }
                 io::ErrorKind::PermissionDenied => StoreError::Refused {
                     store,
-                    what,
+                    action,
                     name,
                     problem,
                 },
                 _ => StoreError::Failed {
                     store,
-                    what,
+                    action,
                     name,
                     problem,
                 },
@@ -131,10 +131,10 @@ impl DirectoryStore {
 }
 
 /// Maps `NotFound` to `None`. After any other error, the file may still exist.
-fn none_if_missing<T>(found: io::Result<T>) -> io::Result<Option<T>> {
-    match found {
+fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -173,11 +173,11 @@ impl Store for DirectoryStore {
             .into_iter()
             .partition(|(_, metadata)| metadata.is_dir());
         rest.retain(|(_, metadata)| metadata.is_file());
-        let mut found: Vec<_> = objects(rest).collect();
+        let mut listed: Vec<_> = objects(rest).collect();
         for (dir, _) in dirs {
-            found.extend(self.list(&dir)?);
+            listed.extend(self.list(&dir)?);
         }
-        Ok(found)
+        Ok(listed)
     }
 
     fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
@@ -208,11 +208,11 @@ impl Store for DirectoryStore {
     fn put(&self, name: &str, bytes: Bytes) -> Result<PutOutcome, StoreError> {
         let failed = self.map_io_error("write", name);
         self.check_root("write")?;
-        let place = self.root.join(name);
-        if place.symlink_metadata().is_ok() {
+        let path = self.root.join(name);
+        if path.symlink_metadata().is_ok() {
             return Ok(PutOutcome::Exists);
         }
-        if let Some(parent) = place.parent() {
+        if let Some(parent) = path.parent() {
             durable_file::create_dir_all(parent).map_err(&failed)?;
         }
         // Names are random or chosen under a lock, so there is no concurrent writer.
@@ -221,13 +221,13 @@ impl Store for DirectoryStore {
             durable_file::remove_file(&partial).map_err(&failed)?;
         }
         let written = durable_file::write(&partial, &bytes)
-            .and_then(|()| durable_file::move_to(&partial, &place));
+            .and_then(|()| durable_file::move_to(&partial, &path));
         if let Err(error) = written {
             // Free the space, in case the disk is full.
             let _ = durable_file::remove_file(&partial);
             return Err(failed(error));
         }
-        let _ = self.pace.advance(bytes.len() as u64);
+        let _ = self.throttle.advance(bytes.len() as u64);
         Ok(PutOutcome::Created)
     }
 
@@ -271,13 +271,13 @@ impl Store for DirectoryStore {
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        let place = self.root.join(name);
-        match durable_file::remove_file(&place) {
+        let path = self.root.join(name);
+        match durable_file::remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             removed => removed.map_err(self.map_io_error("delete", name))?,
         }
         // Remove parent directories that became empty.
-        let mut dir = place.parent();
+        let mut dir = path.parent();
         while let Some(empty) = dir.filter(|dir| *dir != self.root && dir.starts_with(&self.root)) {
             if std::fs::remove_dir(empty).is_err() {
                 break;

@@ -4,7 +4,7 @@ use super::http::retry_config;
 use super::object_store::BucketClients;
 use super::proxy::BoxError;
 use super::settings::StoreVariables;
-use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
+use crate::store::client_options::{BucketClientError, BucketClientOptions};
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpRequest, HttpRequestBody,
 };
@@ -25,22 +25,22 @@ const MAX_TOKEN_BYTES: usize = 64 << 10;
 const TOKEN_REFRESH_MARGIN: Duration = Duration::from_secs(300);
 
 pub(super) fn clients(
-    opening: BucketClientOptions<'_>,
+    options: BucketClientOptions<'_>,
 ) -> Result<BucketClients, BucketClientError> {
     let builder = GoogleCloudStorageBuilder::new()
-        .with_bucket_name(opening.bucket)
+        .with_bucket_name(options.bucket)
         .with_retry(retry_config())
-        .with_http_connector(opening.connector.clone());
-    let builder = match opening.variables.get("STORAGE_EMULATOR_HOST") {
+        .with_http_connector(options.connector.clone());
+    let builder = match options.variables.get("STORAGE_EMULATOR_HOST") {
         Some(address) => builder.with_base_url(address.trim_end_matches('/')),
         None => builder,
     };
     // Require explicit credentials, because `object_store` would fall back to the home directory
     // and the metadata service.
-    let builder = if let Some(key) = service_account(opening.variables)? {
+    let builder = if let Some(key) = service_account(options.variables)? {
         builder.with_service_account_key(key)
-    } else if let Some(host) = opening.variables.get("GCE_METADATA_HOST") {
-        let client = opening.connector.connect(&ClientOptions::new())?;
+    } else if let Some(host) = options.variables.get("GCE_METADATA_HOST") {
+        let client = options.connector.connect(&ClientOptions::new())?;
         builder.with_credentials(Arc::new(GceMetadataCredentials {
             url: format!(
                 "http://{host}/computeMetadata/v1/instance/service-accounts/default/token"
@@ -51,15 +51,15 @@ pub(super) fn clients(
     } else {
         return Err(BucketClientError::NoCredentials);
     };
-    let usual = builder.clone().build()?;
-    let damaging = builder
-        .with_http_connector(opening.connector.corrupting())
+    let standard = builder.clone().build()?;
+    let corrupting = builder
+        .with_http_connector(options.connector.corrupting())
         .build()?;
     Ok(BucketClients {
-        usual: Arc::new(usual),
-        damaging: Arc::new(damaging),
+        standard: Arc::new(standard),
+        corrupting: Arc::new(corrupting),
         locking: None,
-        removing: None,
+        remover: None,
     })
 }
 
@@ -68,14 +68,14 @@ fn service_account(variables: &StoreVariables) -> Result<Option<String>, BucketC
     let Some(value) = variables.get("GOOGLE_APPLICATION_CREDENTIALS") else {
         return Ok(None);
     };
-    let wrong = |problem: String| {
+    let invalid = |problem: String| {
         BucketClientError::Setting(format!("GOOGLE_APPLICATION_CREDENTIALS: {problem}"))
     };
     let text = if value.starts_with('{') {
         value.to_string()
     } else {
         let bytes = read_small(Path::new(value), MAX_KEY_BYTES);
-        let bytes = bytes.map_err(|error| wrong(format!("cannot read {value}: {error}")))?;
+        let bytes = bytes.map_err(|error| invalid(format!("cannot read {value}: {error}")))?;
         String::from_utf8_lossy(&bytes).into_owned()
     };
     #[derive(Deserialize)]
@@ -85,7 +85,7 @@ fn service_account(variables: &StoreVariables) -> Result<Option<String>, BucketC
     // Validate here, because an `object_store` error would quote part of the key.
     match serde_json::from_str::<KeyFile>(&text) {
         Ok(file) if file.r#type == "service_account" => Ok(Some(text)),
-        _ => Err(wrong("expected a service account key file".into())),
+        _ => Err(invalid("expected a service account key file".into())),
     }
 }
 
@@ -103,19 +103,19 @@ impl CredentialProvider for GceMetadataCredentials {
     type Credential = GcpCredential;
 
     async fn get_credential(&self) -> ::object_store::Result<Arc<GcpCredential>> {
-        let mut known = self.token.lock().await;
-        if let Some((token, until)) = &*known
+        let mut cached = self.token.lock().await;
+        if let Some((token, until)) = &*cached
             && Instant::now() < *until
         {
             return Ok(token.clone());
         }
-        let asked = self.fetch_token().await.map_err(|problem| Error::Generic {
+        let fetched = self.fetch_token().await.map_err(|problem| Error::Generic {
             store: "GCS",
             source: format!("cannot get credentials from {}: {problem}", self.url).into(),
         });
-        let (token, lasts) = asked?;
-        let until = Instant::now() + lasts.saturating_sub(TOKEN_REFRESH_MARGIN);
-        *known = Some((token.clone(), until));
+        let (token, lifetime) = fetched?;
+        let until = Instant::now() + lifetime.saturating_sub(TOKEN_REFRESH_MARGIN);
+        *cached = Some((token.clone(), until));
         Ok(token)
     }
 }
@@ -131,16 +131,16 @@ impl GceMetadataCredentials {
         let request: HttpRequest = http::Request::get(&self.url)
             .header("Metadata-Flavor", "Google")
             .body(HttpRequestBody::empty())?;
-        let answer = self.client.execute(request).await?;
-        if !answer.status().is_success() {
-            return Err(answer.status().to_string().into());
+        let response = self.client.execute(request).await?;
+        if !response.status().is_success() {
+            return Err(response.status().to_string().into());
         }
-        let body = Limited::new(answer.into_body(), MAX_TOKEN_BYTES);
+        let body = Limited::new(response.into_body(), MAX_TOKEN_BYTES);
         let body = body.collect().await?;
         let token: Token = serde_json::from_slice(&body.to_bytes())
             .map_err(|_| "the response contains no token")?;
-        let lasts = Duration::from_secs(token.expires_in.min(24 * 3600));
+        let lifetime = Duration::from_secs(token.expires_in.min(24 * 3600));
         let bearer = token.access_token;
-        Ok((Arc::new(GcpCredential { bearer }), lasts))
+        Ok((Arc::new(GcpCredential { bearer }), lifetime))
     }
 }

@@ -1,11 +1,11 @@
 //! Implements the HTTP client for `object_store` with hyper, which etcd-lifeboat already uses.
 
-use super::env_values::InvalidVariable;
+use super::env_validation::InvalidVariable;
 use super::interface::LifecycleExpiration;
 use super::proxy::{Proxies, ProxyConnector};
 use super::settings::{StoreSettings, StoreVariables};
-use crate::rule_name::RULE_NAME_PREFIX;
-use crate::store::list_response::sanitize_listing;
+use crate::bucket_rule_names::RULE_NAME_PREFIX;
+use crate::store::listing_sanitizer::sanitize_listing;
 use ::object_store::RetryConfig;
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
@@ -14,7 +14,7 @@ use ::object_store::client::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use disk::regular_file::read_small;
-use etcd_client::GoCompatibleVerifier;
+use etcd_client::GoCompatibleCertVerifier;
 use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
@@ -64,7 +64,7 @@ pub(super) struct ResponseMetadata {
     /// The listed objects that are in archive storage.
     pub(super) archived: BTreeSet<String>,
     /// Whether the store rejected a conditional write as not implemented.
-    pub(super) overwrites: bool,
+    pub(super) is_unconditional: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -84,25 +84,25 @@ impl LastResponse {
         let header = |name: &str| response.headers().get(name)?.to_str().ok();
         let date = header("date");
         let time = date.and_then(|date| rfc2822::DateTimeParser::new().parse_timestamp(date).ok());
-        let mut said = self.lock();
+        let mut metadata = self.lock();
         if let Some(time) = time {
-            said.clock = Some((time, Timestamp::now()));
+            metadata.clock = Some((time, Timestamp::now()));
         }
-        said.archived.clear();
-        said.overwrites = false;
+        metadata.archived.clear();
+        metadata.is_unconditional = false;
         let short = |text: &&str| text.len() <= MAX_HEADER_BYTES;
-        said.is_locked = header("x-amz-object-lock-mode").is_some();
+        metadata.is_locked = header("x-amz-object-lock-mode").is_some();
         // The ID is `null` for objects written without versioning:
         // https://docs.aws.amazon.com/AmazonS3/latest/userguide/AddingObjectstoVersionSuspendedBuckets.html
         let version = header("x-amz-version-id").filter(|version| *version != "null");
-        said.version = version.filter(short).map(String::from);
-        said.software = header("server").filter(short).map(String::from);
+        metadata.version = version.filter(short).map(String::from);
+        metadata.software = header("server").filter(short).map(String::from);
         // For a versioned object, Ceph reports the rule for noncurrent versions (`rgw_lc.cc`,
         // `s3_expiration_header`), and not every Ceph release identifies itself.
-        let software = said.software.as_deref().unwrap_or_default();
+        let software = metadata.software.as_deref().unwrap_or_default();
         let is_exact = version.is_none() || software == "AmazonS3" || software.starts_with("MinIO");
         let rule = header("x-amz-expiration").filter(|_| is_exact);
-        said.expiration = rule.and_then(parse_expiration);
+        metadata.expiration = rule.and_then(parse_expiration);
         // For the wrong region, Amazon S3 redirects the request or rejects its signature.
         let region = header("x-amz-bucket-region");
         let is_other = |region: &&str| {
@@ -113,7 +113,7 @@ impl LastResponse {
                 && !signature.contains(&format!("/{region}/"))
         };
         let region = region.filter(is_other);
-        said.other_region = region.map(String::from);
+        metadata.other_region = region.map(String::from);
     }
 
     /// Returns whether an object of the last listing is in archive storage.
@@ -146,30 +146,30 @@ pub(super) fn retry_config() -> RetryConfig {
 pub(super) struct StoreConnector {
     tls: Arc<rustls::ClientConfig>,
     proxies: Proxies,
-    answer: LastResponse,
+    last_response: LastResponse,
     max_bytes_per_s: Option<u64>,
-    is_damaging: bool,
+    is_corrupting: bool,
 }
 
 impl StoreConnector {
     pub(super) fn new(
         variables: &StoreVariables,
         settings: &StoreSettings,
-        answer: &LastResponse,
+        last_response: &LastResponse,
     ) -> Result<Self, InvalidVariable> {
         Ok(StoreConnector {
             tls: Arc::new(build_tls_config(variables.get("AWS_CA_BUNDLE"))?),
             proxies: Proxies::new(variables),
-            answer: answer.clone(),
+            last_response: last_response.clone(),
             max_bytes_per_s: settings.max_bytes_per_s,
-            is_damaging: false,
+            is_corrupting: false,
         })
     }
 
     /// Returns a connector that corrupts request bodies, to test the store's checksums.
     pub(super) fn corrupting(&self) -> Self {
         StoreConnector {
-            is_damaging: true,
+            is_corrupting: true,
             ..self.clone()
         }
     }
@@ -208,7 +208,7 @@ struct StoreHttpService {
 impl HttpService for StoreHttpService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let bytes = request.body().content_length() as u64;
-        let within = RESPONSE_TIMEOUT + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
+        let timeout = RESPONSE_TIMEOUT + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
         let mut request = request.map(|body| ThrottledBody::new(body, &self.settings));
         let proxies = &self.settings.proxies;
         // `object_store` does not retry errors of this kind.
@@ -223,11 +223,11 @@ impl HttpService for StoreHttpService {
         let signature = signature.unwrap_or_default().to_string();
         let is_list = is_list(&request);
         let must_create = request.headers().contains_key(http::header::IF_NONE_MATCH);
-        let answer = tokio::time::timeout(within, self.client.request(request));
-        let answer = answer.await.map_err(|_| timeout_error(within))?;
+        let response = tokio::time::timeout(timeout, self.client.request(request));
+        let response = response.await.map_err(|_| timeout_error(timeout))?;
         // After a lost response, the object may exist. `Interrupted` keeps `object_store` from
         // blindly retrying a write.
-        let answer = answer.map_err(|error| {
+        let response = response.map_err(|error| {
             let kind = if error.is_connect() {
                 HttpErrorKind::Connect
             } else {
@@ -235,16 +235,18 @@ impl HttpService for StoreHttpService {
             };
             HttpError::new(kind, error)
         })?;
-        let answer = answer.map(|body| {
+        let response = response.map(|body| {
             HttpResponseBody::new(IdleTimeoutBody {
                 body: body.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)),
-                late: Box::pin(sleep_until(Instant::now() + RESPONSE_TIMEOUT)),
+                timer: Box::pin(sleep_until(Instant::now() + RESPONSE_TIMEOUT)),
             })
         });
-        self.settings.answer.record_response(&answer, &signature);
-        let (mut head, body) = answer.into_parts();
+        self.settings
+            .last_response
+            .record_response(&response, &signature);
+        let (mut head, body) = response.into_parts();
         if must_create && head.status == StatusCode::NOT_IMPLEMENTED {
-            self.settings.answer.lock().overwrites = true;
+            self.settings.last_response.lock().is_unconditional = true;
             // `object_store` would retry a 501 for a minute.
             head.status = StatusCode::BAD_REQUEST;
         }
@@ -252,7 +254,7 @@ impl HttpService for StoreHttpService {
             return Ok(HttpResponse::from_parts(head, body));
         }
         let list = sanitize_listing(&String::from_utf8_lossy(&body.bytes().await?));
-        self.settings.answer.lock().archived = list.archived;
+        self.settings.last_response.lock().archived = list.archived;
         Ok(HttpResponse::from_parts(head, list.text.into()))
     }
 }
@@ -265,15 +267,15 @@ fn is_list<B>(request: &http::Request<B>) -> bool {
         && parts.any(|part| part == "list-type=2" || part == "comp=list")
 }
 
-fn timeout_error(within: Duration) -> HttpError {
-    let problem = format!("no response within {}s", within.as_secs());
+fn timeout_error(timeout: Duration) -> HttpError {
+    let problem = format!("no response within {}s", timeout.as_secs());
     HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(problem))
 }
 
 /// A response body with an idle timeout, after which `object_store` requests the rest again.
 struct IdleTimeoutBody<B> {
     body: B,
-    late: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
 }
 
 impl<B: Body<Data = Bytes, Error = HttpError> + Unpin> Body for IdleTimeoutBody<B> {
@@ -286,10 +288,10 @@ impl<B: Body<Data = Bytes, Error = HttpError> + Unpin> Body for IdleTimeoutBody<
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
             let next = Instant::now() + RESPONSE_TIMEOUT;
-            self.late.as_mut().reset(next);
+            self.timer.as_mut().reset(next);
             return Poll::Ready(frame);
         }
-        ready!(self.late.as_mut().poll(context));
+        ready!(self.timer.as_mut().poll(context));
         Poll::Ready(Some(Err(timeout_error(RESPONSE_TIMEOUT))))
     }
 
@@ -307,7 +309,7 @@ struct ThrottledBody {
     body: HttpRequestBody,
     part: Bytes,
     max_bytes_per_s: Option<u64>,
-    is_damaging: bool,
+    is_corrupting: bool,
     next: Option<Pin<Box<Sleep>>>,
 }
 
@@ -322,7 +324,7 @@ impl ThrottledBody {
             max_bytes_per_s: settings
                 .max_bytes_per_s
                 .map(|limit| limit.max(2 * SLOWEST_BYTES_PER_S)),
-            is_damaging: settings.is_damaging,
+            is_corrupting: settings.is_corrupting,
             next: None,
         }
     }
@@ -336,7 +338,7 @@ impl Body for ThrottledBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
-        if std::mem::take(&mut self.is_damaging) {
+        if std::mem::take(&mut self.is_corrupting) {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
             let frame = frame.map(|frame| frame.map(|frame| frame.map_data(flip_first_bit)));
             return Poll::Ready(frame);
@@ -350,17 +352,17 @@ impl Body for ThrottledBody {
         if self.part.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => self.part = frame.into_data().unwrap_or_default(),
-                ended => return Poll::Ready(ended),
+                other => return Poll::Ready(other),
             }
         }
         let length = self.part.len().min(Self::PART_BYTES);
         let part = self.part.split_to(length);
-        let takes = Duration::from_secs_f64(length as f64 / limit as f64);
+        let duration = Duration::from_secs_f64(length as f64 / limit as f64);
         // Allow a short burst to catch up after a delay.
         let now = Instant::now();
         let next = self.next.as_ref().map_or(now, |next| next.deadline());
         let next = next.max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now));
-        self.next = Some(Box::pin(sleep_until(next + takes)));
+        self.next = Some(Box::pin(sleep_until(next + duration)));
         Poll::Ready(Some(Ok(Frame::data(part))))
     }
 
@@ -382,36 +384,36 @@ fn flip_first_bit(bytes: Bytes) -> Bytes {
 }
 
 /// Builds a TLS configuration that trusts the system's CAs and the bundled web roots, because a
-/// scratch image has none. `more` is an additional PEM bundle, or its path.
-fn build_tls_config(more: Option<&str>) -> Result<rustls::ClientConfig, InvalidVariable> {
+/// scratch image has none. `extra_ca` is an additional PEM bundle, or its path.
+fn build_tls_config(extra_ca: Option<&str>) -> Result<rustls::ClientConfig, InvalidVariable> {
     let mut roots = rustls::RootCertStore::empty();
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     // This honors SSL_CERT_FILE and SSL_CERT_DIR.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let mut given = Vec::new();
-    if let Some(more) = more {
-        let bundle = if more.contains(PEM) {
-            more.as_bytes().to_vec()
+    let mut custom = Vec::new();
+    if let Some(extra_ca) = extra_ca {
+        let bundle = if extra_ca.contains(PEM) {
+            extra_ca.as_bytes().to_vec()
         } else {
-            read_small(Path::new(more), MAX_BUNDLE_BYTES)
-                .map_err(|error| InvalidVariable(format!("cannot read {more}: {error}")))?
+            read_small(Path::new(extra_ca), MAX_BUNDLE_BYTES)
+                .map_err(|error| InvalidVariable(format!("cannot read {extra_ca}: {error}")))?
         };
-        given.extend(CertificateDer::pem_slice_iter(&bundle).filter_map(Result::ok));
+        custom.extend(CertificateDer::pem_slice_iter(&bundle).filter_map(Result::ok));
         let mut usable = rustls::RootCertStore::empty();
-        if usable.add_parsable_certificates(given.iter().cloned()).0 == 0 {
+        if usable.add_parsable_certificates(custom.iter().cloned()).0 == 0 {
             return Err(InvalidVariable(
                 "no valid certificate found in AWS_CA_BUNDLE".into(),
             ));
         }
     }
     // Self-hosted stores often use self-signed certificates.
-    let trust = GoCompatibleVerifier::with_roots(roots, given)
+    let verifier = GoCompatibleCertVerifier::with_roots(roots, custom)
         .map_err(|error| InvalidVariable(error.to_string()))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| InvalidVariable(error.to_string()))?;
     let config = config.dangerous();
-    let config = config.with_custom_certificate_verifier(Arc::new(trust));
+    let config = config.with_custom_certificate_verifier(Arc::new(verifier));
     Ok(config.with_no_client_auth())
 }

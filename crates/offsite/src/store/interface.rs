@@ -25,9 +25,9 @@ pub enum PutOutcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LockedObject {
+pub struct LockedPutOutcome {
     /// Whether the store reports the lock.
-    pub is_shown: bool,
+    pub is_lock_reported: bool,
     pub version: Option<String>,
 }
 
@@ -51,19 +51,19 @@ pub enum StoreError {
     )]
     Archived { store: String, name: String },
     #[error(
-        "{store} denied the request to {what} {name}: {problem}; check the credentials and \
+        "{store} denied the request to {action} {name}: {problem}; check the credentials and \
          their permissions"
     )]
     Refused {
         store: String,
-        what: &'static str,
+        action: &'static str,
         name: String,
         problem: String,
     },
-    #[error("cannot {what} {name} in {store}: {problem}")]
+    #[error("cannot {action} {name} in {store}: {problem}")]
     Failed {
         store: String,
-        what: &'static str,
+        action: &'static str,
         name: String,
         problem: String,
     },
@@ -106,9 +106,9 @@ pub trait Store: Sync {
     /// skips years of unpruned objects.
     fn list_from(&self, dir: &str, first: &str) -> Result<Vec<StoredObject>, StoreError> {
         let first = format!("{dir}/{first}");
-        let mut found = self.list(dir)?;
-        found.retain(|found| found.name >= first);
-        Ok(found)
+        let mut objects = self.list(dir)?;
+        objects.retain(|object| object.name >= first);
+        Ok(objects)
     }
 
     /// Lists the subdirectories of a directory, which need not exist.
@@ -165,7 +165,7 @@ pub trait Store: Sync {
         &self,
         _name: &str,
         _version: &str,
-        _overrules: bool,
+        _bypass_lock: bool,
     ) -> Option<Result<(), StoreError>> {
         None
     }
@@ -197,7 +197,7 @@ pub trait Store: Sync {
         _name: &str,
         _bytes: Bytes,
         _until: Timestamp,
-    ) -> Option<Result<LockedObject, StoreError>> {
+    ) -> Option<Result<LockedPutOutcome, StoreError>> {
         None
     }
 }

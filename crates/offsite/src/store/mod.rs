@@ -3,23 +3,23 @@
 //! [`StoreUrl::open`] returns a [`Store`]. Backup objects are written once and never modified.
 
 mod azure;
-mod cloud_options;
+mod client_options;
 mod directory;
-mod env_values;
+mod env_validation;
 mod google;
 mod http;
 mod interface;
-mod list_response;
+mod listing_sanitizer;
 mod object_store;
 mod open;
 mod proxy;
 mod s3;
-mod s3_versions;
+mod s3_version_deletion;
 mod settings;
 mod url;
 
 pub use interface::{
-    LifecycleExpiration, LockedObject, PutOutcome, Store, StoreError, StoredObject,
+    LifecycleExpiration, LockedPutOutcome, PutOutcome, Store, StoreError, StoredObject,
 };
 pub use settings::{ObjectLockMode, ParseObjectLockModeError, StoreSettings};
-pub use url::{BucketProtocol, DestinationError, StoreUrl};
+pub use url::{BucketProtocol, DestinationConfigError, StoreUrl};

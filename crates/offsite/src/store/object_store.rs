@@ -2,10 +2,10 @@
 
 use super::http::{LastResponse, RETRY_TIMEOUT};
 use super::interface::{
-    LifecycleExpiration, LockedObject, MAX_LISTED, PutOutcome, Store, StoreError, StoredObject,
+    LifecycleExpiration, LockedPutOutcome, MAX_LISTED, PutOutcome, Store, StoreError, StoredObject,
 };
 use super::settings::ObjectLockMode;
-use crate::format::{CompanionObject, OffsiteKey};
+use crate::format::{OffsiteObjectKey, SidecarObjectKind};
 use ::object_store::client::{HttpError, HttpErrorKind};
 use ::object_store::path::Path;
 use ::object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
@@ -48,20 +48,20 @@ pub(super) struct BucketStore {
     is_foreign: bool,
     clients: BucketClients,
     lock: ObjectLockMode,
-    answer: LastResponse,
+    last_response: LastResponse,
     /// Whether the store lacks conditional writes.
-    overwrites: AtomicBool,
+    is_unconditional: AtomicBool,
     runtime: Runtime,
 }
 
 pub(super) struct BucketClients {
-    pub(super) usual: Arc<dyn ObjectStore>,
+    pub(super) standard: Arc<dyn ObjectStore>,
     /// Corrupts what it writes in transit.
-    pub(super) damaging: Arc<dyn ObjectStore>,
+    pub(super) corrupting: Arc<dyn ObjectStore>,
     /// Builds a client that locks what it writes until a given time.
     pub(super) locking: Option<LockingClientFactory>,
     /// Deletes one version of an object, optionally bypassing its lock.
-    pub(super) removing: Option<VersionRemover>,
+    pub(super) remover: Option<VersionRemover>,
 }
 
 pub(super) type LockingClientFactory =
@@ -77,7 +77,7 @@ impl BucketStore {
         is_foreign: bool,
         clients: BucketClients,
         lock: ObjectLockMode,
-        answer: LastResponse,
+        last_response: LastResponse,
     ) -> std::io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -88,32 +88,32 @@ impl BucketStore {
             is_foreign,
             clients,
             lock,
-            answer,
-            overwrites: AtomicBool::new(false),
+            last_response,
+            is_unconditional: AtomicBool::new(false),
             runtime,
         })
     }
 
     fn path(&self, name: &str) -> Path {
-        let whole = if self.prefix.is_empty() {
+        let full = if self.prefix.is_empty() {
             name.into()
         } else {
             format!("{}/{name}", self.prefix)
         };
-        let exact = self.is_foreign.then(|| Path::parse(&whole).ok());
-        exact.flatten().unwrap_or_else(|| Path::from(whole))
+        let exact = self.is_foreign.then(|| Path::parse(&full).ok());
+        exact.flatten().unwrap_or_else(|| Path::from(full))
     }
 
     /// Runs an operation, retrying after a lost response. `work` is told whether a response was
     /// lost, in which case an earlier attempt may have succeeded.
     fn run_with_retries<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        what: &'static str,
+        action: &'static str,
         name: &str,
         mut work: impl FnMut(bool) -> F,
     ) -> Result<T, StoreError> {
         let start = Instant::now();
-        let all = async {
+        let attempts = async {
             let mut pauses = RETRY_DELAYS
                 .iter()
                 .filter(|_| start.elapsed() < RETRY_TIMEOUT);
@@ -124,11 +124,11 @@ impl BucketStore {
                 let error = match work(was_lost).await {
                     Err(error)
                         if is_response_lost(&error)
-                            || what == "write" && is_write_conflict(&error) =>
+                            || action == "write" && is_write_conflict(&error) =>
                     {
                         error
                     }
-                    done => return done,
+                    result => return result,
                 };
                 let Some(pause) = pauses.next() else {
                     return Err(error);
@@ -139,17 +139,17 @@ impl BucketStore {
         };
         let failed = |problem| StoreError::Failed {
             store: self.name.clone(),
-            what,
+            action,
             name: name.into(),
             problem,
         };
         // `object_store` panics on some responses and credentials that validation cannot foresee.
-        let limited = async { tokio::time::timeout(OPERATION_TIMEOUT, all).await };
+        let limited = async { tokio::time::timeout(OPERATION_TIMEOUT, attempts).await };
         match self
             .runtime
             .block_on(AssertUnwindSafe(limited).catch_unwind())
         {
-            Ok(Ok(done)) => done.map_err(|error| self.to_store_error(what, name, &error)),
+            Ok(Ok(result)) => result.map_err(|error| self.to_store_error(action, name, &error)),
             Ok(Err(_)) => Err(failed(format!(
                 "no response within {} minutes",
                 OPERATION_TIMEOUT.as_secs() / 60
@@ -187,15 +187,15 @@ impl BucketStore {
         };
         if self.supports_conditional_put() {
             let written = put(PutMode::Create);
-            if written.is_ok() || !self.answer.get().overwrites {
+            if written.is_ok() || !self.last_response.get().is_unconditional {
                 return written;
             }
-            self.overwrites.store(true, Ordering::Relaxed);
+            self.is_unconditional.store(true, Ordering::Relaxed);
         }
         // A node can list, but may lack read permission.
         let (dir, _) = name.rsplit_once('/').unwrap_or_default();
-        let mut there = self.list_from(dir, "")?.into_iter();
-        if there.any(|object| object.name == name) {
+        let mut existing = self.list_from(dir, "")?.into_iter();
+        if existing.any(|object| object.name == name) {
             Ok(PutOutcome::Exists)
         } else {
             put(PutMode::Overwrite)
@@ -208,43 +208,43 @@ impl BucketStore {
         dir: &str,
         first: Option<&str>,
     ) -> Result<Vec<StoredObject>, StoreError> {
-        let skipped = self.prefix_length();
+        let prefix_len = self.prefix_length();
         let path = &self.path(dir);
         let first = &first.map(|first| self.path(&format!("{dir}/{first}")));
-        let all = |_| async move {
-            let usual = &self.clients.usual;
+        let list = |_| async move {
+            let standard = &self.clients.standard;
             let mut listed = match first {
-                Some(first) => usual.list_with_offset(Some(path), first),
-                None => usual.list(Some(path)),
+                Some(first) => standard.list_with_offset(Some(path), first),
+                None => standard.list(Some(path)),
             };
-            let mut found = Vec::new();
+            let mut objects = Vec::new();
             while let Some(object) = listed.next().await {
                 let object = object?;
                 let name = object.location.as_ref();
-                found.push(StoredObject {
-                    is_archived: self.answer.is_archived(name),
-                    name: name.get(skipped..).unwrap_or_default().into(),
+                objects.push(StoredObject {
+                    is_archived: self.last_response.is_archived(name),
+                    name: name.get(prefix_len..).unwrap_or_default().into(),
                     bytes: object.size,
                     written_at: Timestamp::from_millisecond(
                         object.last_modified.timestamp_millis(),
                     )
                     .ok(),
                 });
-                if found.len() > MAX_LISTED {
+                if objects.len() > MAX_LISTED {
                     break;
                 }
             }
-            Ok(found)
+            Ok(objects)
         };
-        let found = self.run_with_retries("list", dir, all)?;
-        if found.len() > MAX_LISTED {
+        let objects = self.run_with_retries("list", dir, list)?;
+        if objects.len() > MAX_LISTED {
             return Err(StoreError::TooMany {
                 store: self.name.clone(),
                 name: dir.into(),
                 max: MAX_LISTED,
             });
         }
-        Ok(found)
+        Ok(objects)
     }
 
     /// Returns the length of the percent-encoded prefix, including its slash.
@@ -255,10 +255,10 @@ impl BucketStore {
         }
     }
 
-    fn to_store_error(&self, what: &'static str, name: &str, error: &Error) -> StoreError {
+    fn to_store_error(&self, action: &'static str, name: &str, error: &Error) -> StoreError {
         let (store, name) = (self.name.clone(), name.to_string());
         let cause = root_cause(error);
-        let problem = match self.answer.get().other_region {
+        let problem = match self.last_response.get().other_region {
             Some(region) => {
                 format!("the bucket is in region {region}; set AWS_REGION to that region")
             }
@@ -272,8 +272,8 @@ impl BucketStore {
             return StoreError::Archived { store, name };
         }
         // https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
-        let is_late = problem.starts_with("RequestTimeTooSkewed");
-        let problem = if is_late {
+        let is_skewed = problem.starts_with("RequestTimeTooSkewed");
+        let problem = if is_skewed {
             format!("{problem} Correct this machine's clock")
         } else if problem.contains("InvalidContentType") {
             // rustls reports this for a response that is not TLS.
@@ -286,23 +286,23 @@ impl BucketStore {
         let mut refusals = ["403", "401"].iter();
         let is_forbidden = refusals.any(|status| has_status(&cause, status))
             // Azure returns 409 if a policy protects the object.
-            || what == "delete" && has_status(&cause, "409");
-        if is_forbidden && !is_late {
+            || action == "delete" && has_status(&cause, "409");
+        if is_forbidden && !is_skewed {
             return StoreError::Refused {
                 store,
-                what,
+                action,
                 name,
                 problem,
             };
         }
         match error {
             // For other operations, `NotFound` means that the bucket is missing.
-            Error::NotFound { .. } if what == "read" && !is_bucket_missing(&problem) => {
+            Error::NotFound { .. } if action == "read" && !is_bucket_missing(&problem) => {
                 StoreError::Missing { store, name }
             }
             _ => StoreError::Failed {
                 store,
-                what,
+                action,
                 name,
                 problem,
             },
@@ -328,13 +328,13 @@ fn summarize_error(cause: &str) -> String {
         let (_, rest) = cause.split_once(&format!("<{name}>"))?;
         Some(rest.split_once("</")?.0)
     };
-    let said = part("Code").zip(part("Message"));
-    let said = said.map(|(code, message)| {
+    let summary = part("Code").zip(part("Message"));
+    let summary = summary.map(|(code, message)| {
         let message = message.replace("&#39;", "'").replace("&quot;", "\"");
         format!("{code}: {message}")
     });
     // A response can be a whole page of text.
-    let shown = said.as_deref().unwrap_or(cause).chars();
+    let shown = summary.as_deref().unwrap_or(cause).chars();
     let shown = shown.filter(|char| !char.is_control());
     shown.take(MAX_PROBLEM_CHARS).collect()
 }
@@ -388,14 +388,15 @@ impl Store for BucketStore {
     }
 
     fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
-        let skipped = self.prefix_length();
+        let prefix_len = self.prefix_length();
         let path = &self.path(dir);
-        let look = |_| async move { self.clients.usual.list_with_delimiter(Some(path)).await };
+        let request =
+            |_| async move { self.clients.standard.list_with_delimiter(Some(path)).await };
         let found = self
-            .run_with_retries("list", dir, look)?
+            .run_with_retries("list", dir, request)?
             .common_prefixes
             .into_iter();
-        let names = found.filter_map(|found| Some(found.as_ref().get(skipped..)?.to_string()));
+        let names = found.filter_map(|found| Some(found.as_ref().get(prefix_len..)?.to_string()));
         Ok(names.collect())
     }
 
@@ -404,7 +405,7 @@ impl Store for BucketStore {
     }
 
     fn supports_conditional_put(&self) -> bool {
-        !self.overwrites.load(Ordering::Relaxed)
+        !self.is_unconditional.load(Ordering::Relaxed)
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<PutOutcome, StoreError> {
@@ -412,15 +413,15 @@ impl Store for BucketStore {
         let key = name
             .parse()
             .ok()
-            .or_else(|| CompanionObject::Needs.parse_subject(name));
+            .or_else(|| SidecarObjectKind::References.parse_subject(name));
         let client = match (&self.clients.locking, key) {
-            (Some(locking), Some(OffsiteKey { expires, .. }))
+            (Some(locking), Some(OffsiteObjectKey { expires, .. }))
                 if self.lock != ObjectLockMode::None =>
             {
                 locking(self.lock, expires)
                     .map_err(|error| self.to_store_error("lock", name, &error))?
             }
-            _ => self.clients.usual.clone(),
+            _ => self.clients.standard.clone(),
         };
         self.put_with(&client, name, &bytes)
     }
@@ -434,13 +435,13 @@ impl Store for BucketStore {
             max_bytes,
         };
         let read = |_| async move {
-            let object = self.clients.usual.get(path).await?;
-            let said = object.meta.size;
-            if said > max_bytes {
-                return Ok(Err(said));
+            let object = self.clients.standard.get(path).await?;
+            let size = object.meta.size;
+            if size > max_bytes {
+                return Ok(Err(size));
             }
             // The store may send more than the size that it announced.
-            let mut bytes = BytesMut::with_capacity(usize::try_from(said).unwrap_or_default());
+            let mut bytes = BytesMut::with_capacity(usize::try_from(size).unwrap_or_default());
             let mut parts = object.into_stream();
             while let Some(part) = parts.next().await {
                 bytes.extend_from_slice(&part?);
@@ -456,21 +457,21 @@ impl Store for BucketStore {
 
     fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
         let path = &self.path(name);
-        let look = |_| async move {
-            match self.clients.usual.head(path).await {
+        let request = |_| async move {
+            match self.clients.standard.head(path).await {
                 Ok(object) => Ok(Some(object.size)),
                 Err(Error::NotFound { .. }) => Ok(None),
                 Err(error) => Err(error),
             }
         };
-        self.run_with_retries("read", name, look)
+        self.run_with_retries("read", name, request)
     }
 
     fn get_range(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
         let path = &self.path(name);
         let read = |_| async move {
             let range = start..start.saturating_add(bytes);
-            self.clients.usual.get_range(path, range).await
+            self.clients.standard.get_range(path, range).await
         };
         self.run_with_retries("read", name, read)
     }
@@ -478,7 +479,7 @@ impl Store for BucketStore {
     fn remove(&self, name: &str) -> Result<(), StoreError> {
         let path = &self.path(name);
         let remove = |_| async move {
-            match self.clients.usual.delete(path).await {
+            match self.clients.standard.delete(path).await {
                 Err(Error::NotFound { .. }) => Ok(()),
                 removed => removed,
             }
@@ -487,7 +488,7 @@ impl Store for BucketStore {
     }
 
     fn clock(&self) -> Option<(Timestamp, Timestamp)> {
-        self.answer.get().clock
+        self.last_response.get().clock
     }
 
     fn overwrite(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
@@ -496,7 +497,7 @@ impl Store for BucketStore {
             let options = PutOptions::from(PutMode::Overwrite);
             let written = self
                 .clients
-                .usual
+                .standard
                 .put_opts(path, bytes.clone().into(), options);
             written.await.map(drop)
         })
@@ -506,28 +507,28 @@ impl Store for BucketStore {
         &self,
         name: &str,
         version: &str,
-        overrules: bool,
+        bypass_lock: bool,
     ) -> Option<Result<(), StoreError>> {
-        let removing = self.clients.removing.as_ref()?;
+        let remover = self.clients.remover.as_ref()?;
         Some(self.run_with_retries("delete a version of", name, |_| {
-            removing(self.path(name), version.into(), overrules)
+            remover(self.path(name), version.into(), bypass_lock)
         }))
     }
 
     fn last_version(&self) -> Option<String> {
-        self.answer.get().version
+        self.last_response.get().version
     }
 
     fn last_expiration(&self) -> Option<LifecycleExpiration> {
-        self.answer.get().expiration
+        self.last_response.get().expiration
     }
 
     fn server_software(&self) -> Option<String> {
-        self.answer.get().software
+        self.last_response.get().software
     }
 
     fn put_corrupted(&self, name: &str, bytes: Bytes) -> Option<Result<PutOutcome, StoreError>> {
-        Some(self.put_with(&self.clients.damaging, name, &bytes))
+        Some(self.put_with(&self.clients.corrupting, name, &bytes))
     }
 
     fn put_locked(
@@ -535,15 +536,15 @@ impl Store for BucketStore {
         name: &str,
         bytes: Bytes,
         until: Timestamp,
-    ) -> Option<Result<LockedObject, StoreError>> {
+    ) -> Option<Result<LockedPutOutcome, StoreError>> {
         let client = self.clients.locking.as_ref()?(ObjectLockMode::Governance, until);
         let client = client.map_err(|error| self.to_store_error("lock", name, &error));
         Some(client.and_then(|client| {
             self.put_with(&client, name, &bytes)?;
             let version = self.last_version();
             let read = self.get(name, bytes.len() as u64);
-            Ok(LockedObject {
-                is_shown: read.is_ok() && self.answer.get().is_locked,
+            Ok(LockedPutOutcome {
+                is_lock_reported: read.is_ok() && self.last_response.get().is_locked,
                 version,
             })
         }))

@@ -5,16 +5,16 @@ use super::http::{LastResponse, StoreConnector};
 use super::interface::Store;
 use super::object_store::BucketStore;
 use super::settings::{ObjectLockMode, StoreSettings, StoreVariables};
-use super::url::{BucketProtocol, DestinationError, StoreUrl};
+use super::url::{BucketProtocol, DestinationConfigError, StoreUrl};
 use super::{azure, google, s3};
-use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
+use crate::store::client_options::{BucketClientError, BucketClientOptions};
 
 impl StoreUrl {
     /// Opens the store without sending a request. Each call rereads the credentials.
     pub fn open(
         &self,
         settings: &StoreSettings,
-    ) -> Result<Box<dyn Store + Send>, DestinationError> {
+    ) -> Result<Box<dyn Store + Send>, DestinationConfigError> {
         self.open_for(false, settings)
     }
 
@@ -22,7 +22,7 @@ impl StoreUrl {
     pub(crate) fn open_foreign(
         &self,
         settings: &StoreSettings,
-    ) -> Result<Box<dyn Store + Send>, DestinationError> {
+    ) -> Result<Box<dyn Store + Send>, DestinationConfigError> {
         self.open_for(true, settings)
     }
 
@@ -30,7 +30,7 @@ impl StoreUrl {
         &self,
         is_foreign: bool,
         settings: &StoreSettings,
-    ) -> Result<Box<dyn Store + Send>, DestinationError> {
+    ) -> Result<Box<dyn Store + Send>, DestinationConfigError> {
         let name = self.to_string();
         let can_lock = matches!(
             self,
@@ -40,7 +40,7 @@ impl StoreUrl {
             }
         );
         if settings.lock != ObjectLockMode::None && !can_lock {
-            return Err(DestinationError::NoLock(name));
+            return Err(DestinationConfigError::NoLock(name));
         }
         let (protocol, bucket, prefix) = match self {
             StoreUrl::Directory(path) => {
@@ -55,29 +55,31 @@ impl StoreUrl {
                 prefix,
             } => (*protocol, bucket, prefix),
         };
-        let wrong = |problem: String| DestinationError::Settings {
-            place: name.clone(),
+        let invalid = |problem: String| DestinationConfigError::Settings {
+            url: name.clone(),
             problem,
         };
         let variables = StoreVariables::read(settings.credentials.as_deref())?;
-        variables.check(protocol).map_err(|error| wrong(error.0))?;
-        let answer = LastResponse::default();
-        let opening = BucketClientOptions {
+        variables
+            .check(protocol)
+            .map_err(|error| invalid(error.0))?;
+        let last_response = LastResponse::default();
+        let options = BucketClientOptions {
             bucket,
             variables: &variables,
             settings,
-            connector: StoreConnector::new(&variables, settings, &answer)
-                .map_err(|error| wrong(error.0))?,
+            connector: StoreConnector::new(&variables, settings, &last_response)
+                .map_err(|error| invalid(error.0))?,
         };
         let clients = match protocol {
-            BucketProtocol::S3 => s3::clients(opening),
-            BucketProtocol::Azure => azure::clients(opening),
-            BucketProtocol::Google => google::clients(opening),
+            BucketProtocol::S3 => s3::clients(options),
+            BucketProtocol::Azure => azure::clients(options),
+            BucketProtocol::Google => google::clients(options),
         };
         let clients = clients.map_err(|error| match error {
-            BucketClientError::Setting(problem) => wrong(problem),
-            BucketClientError::NoCredentials => DestinationError::NoCredentials {
-                place: name.clone(),
+            BucketClientError::Setting(problem) => invalid(problem),
+            BucketClientError::NoCredentials => DestinationConfigError::NoCredentials {
+                url: name.clone(),
                 protocol,
             },
         })?;
@@ -87,8 +89,10 @@ impl StoreUrl {
             is_foreign,
             clients,
             settings.lock,
-            answer,
+            last_response,
         );
-        Ok(Box::new(objects.map_err(|error| wrong(error.to_string()))?))
+        Ok(Box::new(
+            objects.map_err(|error| invalid(error.to_string()))?,
+        ))
     }
 }

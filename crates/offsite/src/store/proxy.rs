@@ -38,15 +38,15 @@ impl Proxies {
     }
 
     /// Returns the proxy for a URI, if any. Fails unless it is an `http://` proxy.
-    pub(super) fn for_uri(&self, to: &Uri) -> Result<Option<Intercept>, io::Error> {
+    pub(super) fn for_uri(&self, uri: &Uri) -> Result<Option<Intercept>, io::Error> {
         // Metadata services are not reachable through a proxy.
-        let host = to.host().unwrap_or_default();
+        let host = uri.host().unwrap_or_default();
         let is_link_local = match host.trim_matches(['[', ']']).parse() {
             Ok(IpAddr::V4(address)) => address.is_link_local(),
             Ok(IpAddr::V6(address)) => address.is_unicast_link_local() || address.is_unique_local(),
             Err(_) => host == GOOGLE_METADATA,
         };
-        let found = self.0.intercept(to).filter(|_| !is_link_local);
+        let found = self.0.intercept(uri).filter(|_| !is_link_local);
         match found {
             Some(proxy) if proxy.uri().scheme_str() != Some("http") => {
                 let problem = format!(
@@ -61,11 +61,11 @@ impl Proxies {
 
     /// Returns the `Proxy-Authorization` value for a plain HTTP request. A tunnel authenticates
     /// when it is opened.
-    pub(super) fn authorization(&self, to: &Uri) -> Option<HeaderValue> {
-        if to.scheme_str() != Some("http") {
+    pub(super) fn authorization(&self, uri: &Uri) -> Option<HeaderValue> {
+        if uri.scheme_str() != Some("http") {
             return None;
         }
-        self.for_uri(to).ok()??.basic_auth().cloned()
+        self.for_uri(uri).ok()??.basic_auth().cloned()
     }
 }
 
@@ -79,9 +79,9 @@ pub(super) struct ProxyConnector {
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl ProxyConnector {
-    async fn connect(mut self, to: Uri) -> Result<ProxyStream, BoxError> {
-        let Some(proxy) = self.proxies.for_uri(&to)? else {
-            let stream = self.tcp.call(to).await?;
+    async fn connect(mut self, uri: Uri) -> Result<ProxyStream, BoxError> {
+        let Some(proxy) = self.proxies.for_uri(&uri)? else {
+            let stream = self.tcp.call(uri).await?;
             return Ok(ProxyStream::new(stream, false));
         };
         let name = proxy.uri().clone();
@@ -93,7 +93,7 @@ impl ProxyConnector {
             io::Error::other(format!("proxy {name}: {cause}"))
         };
         // Plain HTTP is forwarded by the proxy; everything else is tunneled.
-        if to.scheme_str() == Some("http") {
+        if uri.scheme_str() == Some("http") {
             let stream = self.tcp.call(name.clone()).await;
             let stream = stream.map_err(|error| failed(error.into()))?;
             return Ok(ProxyStream::new(stream, true));
@@ -102,7 +102,7 @@ impl ProxyConnector {
         if let Some(authorization) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(authorization.clone());
         }
-        let stream = tunnel.call(to).await;
+        let stream = tunnel.call(uri).await;
         let stream = stream.map_err(|error| failed(error.into()))?;
         Ok(ProxyStream::new(stream, false))
     }
@@ -117,8 +117,8 @@ impl Service<Uri> for ProxyConnector {
         self.tcp.poll_ready(context).map_err(Into::into)
     }
 
-    fn call(&mut self, to: Uri) -> Self::Future {
-        Box::pin(self.clone().connect(to))
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        Box::pin(self.clone().connect(uri))
     }
 }
 
@@ -176,21 +176,21 @@ impl Write for ProxyStream {
 mod tests {
     use super::*;
 
-    fn proxy(to: &str) -> Result<Option<String>, String> {
+    fn proxy(uri: &str) -> Result<Option<String>, String> {
         let proxies = Proxies::new(&StoreVariables::from_pairs(&[
             ("HTTPS_PROXY", "http://user:geheim@proxy.example:3128"),
             ("all_proxy", "socks5://socks.example"),
             ("NO_PROXY", "near.example,10.0.0.0/8"),
         ]));
-        let found = proxies.for_uri(&to.parse().unwrap());
+        let found = proxies.for_uri(&uri.parse().unwrap());
         let found = found.map(|proxy| proxy.map(|proxy| proxy.uri().to_string()));
         found.map_err(|error| error.to_string())
     }
 
     #[test]
     fn proxy_is_selected_by_destination() {
-        let usual = Ok(Some("http://proxy.example:3128/".to_string()));
-        assert_eq!(proxy("https://far.example/a"), usual);
+        let standard = Ok(Some("http://proxy.example:3128/".to_string()));
+        assert_eq!(proxy("https://far.example/a"), standard);
         for direct in [
             "https://store.near.example/a",
             "https://10.1.2.3:9000/a",

@@ -2,10 +2,10 @@
 
 use super::http::retry_config;
 use super::object_store::{BucketClients, LockingClientFactory};
-use super::s3_versions::{s3_error, version_remover};
+use super::s3_version_deletion::{s3_error, version_remover};
 use super::settings::{ObjectLockMode, StoreVariables};
 use super::url::BucketProtocol;
-use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
+use crate::store::client_options::{BucketClientError, BucketClientOptions};
 use ::object_store::aws::{
     AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum, S3ConditionalPut,
 };
@@ -32,14 +32,14 @@ const FORWARDED_VARIABLES: [&str; 11] = [
 ];
 
 pub(super) fn clients(
-    opening: BucketClientOptions<'_>,
+    options: BucketClientOptions<'_>,
 ) -> Result<BucketClients, BucketClientError> {
     let BucketClientOptions {
         bucket,
         variables,
         settings,
         connector,
-    } = opening;
+    } = options;
     // Disable the metadata service unless the user configures its address.
     let mut builder = AmazonS3Builder::new().with_metadata_endpoint("");
     for name in FORWARDED_VARIABLES {
@@ -80,15 +80,15 @@ pub(super) fn clients(
         .with_http_connector(connector.clone());
     let builder = with_identity(builder, variables, settings.credentials.clone());
     let builder = builder.ok_or(BucketClientError::NoCredentials)?;
-    let usual = builder.clone().build()?;
+    let standard = builder.clone().build()?;
     // All clients share one credential cache.
-    let builder = builder.with_credentials(usual.credentials().clone());
-    let damaging = builder.clone().with_http_connector(connector.corrupting());
-    let usual = Arc::new(usual);
+    let builder = builder.with_credentials(standard.credentials().clone());
+    let corrupting = builder.clone().with_http_connector(connector.corrupting());
+    let standard = Arc::new(standard);
     Ok(BucketClients {
-        removing: Some(version_remover(usual.clone(), &connector)?),
-        usual,
-        damaging: Arc::new(damaging.build()?),
+        remover: Some(version_remover(standard.clone(), &connector)?),
+        standard,
+        corrupting: Arc::new(corrupting.build()?),
         locking: Some(locking_client_factory(builder)),
     })
 }
@@ -172,8 +172,8 @@ fn locking_client_factory(builder: AmazonS3Builder) -> LockingClientFactory {
 /// Returns the endpoint of a China region, which `object_store` does not know.
 /// <https://docs.amazonaws.cn/en_us/general/latest/gr/endpoints-arns.html>
 fn china_endpoint(region: &str) -> Option<String> {
-    let is_there = region.starts_with("cn-");
-    is_there.then(|| format!("https://s3.{region}.amazonaws.com.cn"))
+    let is_china = region.starts_with("cn-");
+    is_china.then(|| format!("https://s3.{region}.amazonaws.com.cn"))
 }
 
 /// Prepends the bucket to the host name, unless the user already included it.

@@ -1,7 +1,7 @@
 //! Loads the credentials, endpoint and limits of a store.
 
-use super::url::{BucketProtocol, DestinationError};
-use crate::store::env_values::{InvalidVariable, check};
+use super::url::{BucketProtocol, DestinationConfigError};
+use crate::store::env_validation::{InvalidVariable, check};
 use disk::regular_file::read_small;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -101,7 +101,7 @@ pub(super) struct StoreVariables(BTreeMap<String, String>);
 
 impl StoreVariables {
     /// Reads the environment, overridden by the files in `dir`.
-    pub(super) fn read(dir: Option<&Path>) -> Result<Self, DestinationError> {
+    pub(super) fn read(dir: Option<&Path>) -> Result<Self, DestinationConfigError> {
         let all = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
@@ -109,11 +109,11 @@ impl StoreVariables {
         StoreVariables(all).with_overrides(dir)
     }
 
-    fn with_overrides(mut self, dir: Option<&Path>) -> Result<Self, DestinationError> {
+    fn with_overrides(mut self, dir: Option<&Path>) -> Result<Self, DestinationConfigError> {
         let Some(dir) = dir else {
             return Ok(self);
         };
-        let files = files(dir).map_err(|source| DestinationError::Credentials {
+        let files = files(dir).map_err(|source| DestinationConfigError::Credentials {
             dir: dir.into(),
             problem: source.to_string(),
         })?;

@@ -53,7 +53,7 @@ impl BucketProtocol {
 /// An invalid destination URL, or invalid settings for it.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum DestinationError {
+pub enum DestinationConfigError {
     #[error(
         "{0:?} is not a valid destination: expected s3://BUCKET/PREFIX, \
          az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY"
@@ -65,36 +65,36 @@ pub enum DestinationError {
     )]
     Secret(String),
     #[error(
-        "no credentials found for {place}; set {}", .protocol.usual_settings()
+        "no credentials found for {url}; set {}", .protocol.usual_settings()
     )]
     NoCredentials {
-        place: String,
+        url: String,
         protocol: BucketProtocol,
     },
     #[error("cannot read the credentials in {}: {problem}", .dir.display())]
     Credentials { dir: PathBuf, problem: String },
     #[error("cannot lock backups in {0}: object lock is only supported on S3-compatible storage")]
     NoLock(String),
-    #[error("invalid settings for {place}: {problem}")]
-    Settings { place: String, problem: String },
+    #[error("invalid settings for {url}: {problem}")]
+    Settings { url: String, problem: String },
 }
 
 impl FromStr for StoreUrl {
-    type Err = DestinationError;
+    type Err = DestinationConfigError;
 
-    fn from_str(text: &str) -> Result<Self, DestinationError> {
+    fn from_str(text: &str) -> Result<Self, DestinationConfigError> {
         let shown = |text: &str| text.chars().take(200).collect::<String>();
-        let unknown = || DestinationError::Unknown(shown(text));
+        let unknown = || DestinationConfigError::Unknown(shown(text));
         let (scheme, rest) = text.trim().split_once(':').ok_or_else(unknown)?;
         let scheme = scheme.to_ascii_lowercase();
         let protocol = BucketProtocol::ALL
             .into_iter()
-            .find(|one| one.scheme() == scheme);
+            .find(|known| known.scheme() == scheme);
         match (protocol, scheme.as_str()) {
             (Some(protocol), _) => {
                 let rest = rest.strip_prefix("//").unwrap_or(rest).trim_matches('/');
                 if let Some((_, host)) = rest.split_once('@') {
-                    return Err(DestinationError::Secret(format!(
+                    return Err(DestinationConfigError::Secret(format!(
                         "{scheme}://…@{}",
                         shown(host)
                     )));
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn parses_destination_urls() {
-        let shown = |text: &str| text.parse::<StoreUrl>().map(|place| place.to_string());
+        let shown = |text: &str| text.parse::<StoreUrl>().map(|url| url.to_string());
         for (text, expected) in [
             ("s3://backups", "s3://backups"),
             ("s3:backups/etcd", "s3://backups/etcd"),
@@ -172,7 +172,7 @@ mod tests {
             "/mnt",
         ] {
             assert!(
-                matches!(shown(text), Err(DestinationError::Unknown(_))),
+                matches!(shown(text), Err(DestinationConfigError::Unknown(_))),
                 "{text}"
             );
         }
@@ -182,7 +182,8 @@ mod tests {
     fn password_in_url_is_rejected_and_redacted() {
         let error = "s3://key:geheim@backups/x".parse::<StoreUrl>().unwrap_err();
         assert!(
-            matches!(error, DestinationError::Secret(_)) && !error.to_string().contains("geheim")
+            matches!(error, DestinationConfigError::Secret(_))
+                && !error.to_string().contains("geheim")
         );
     }
 }

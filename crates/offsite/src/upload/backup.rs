@@ -1,30 +1,30 @@
 //! Uploads a verified backup. An upload never affects the local backups.
 
-use crate::encryption::{ObjectEncoder, Recipients};
+use crate::encryption::{AgeRecipients, ObjectEncoder};
 use crate::format::{
-    CompanionObject, CoveredPeriods, ExtentMapBuilder, LineageId, Manifest, ManifestFile,
-    ManifestHeader, ManifestPack, OffsiteKey, OffsiteObjectKind, OffsiteRetention, UNIT_BYTES,
-    UploadLifetime, short_sha256, to_ranges,
+    ExtentMapBuilder, FilledRetentionPeriods, Manifest, ManifestFile, ManifestHeader, ManifestPack,
+    OffsiteObjectKey, OffsiteObjectKind, OffsiteRetention, SidecarObjectKind, UNIT_BYTES,
+    UploadExpiryTimes, UploadLineageId, short_sha256, to_ranges,
 };
-use crate::lifecycle::PrematureExpiryRule;
+use crate::lifecycle_rules::PrematureExpiryRule;
 use crate::mount_check;
-use crate::pack_state::StoredPack;
 use crate::signing::ManifestSigner;
 use crate::store::{PutOutcome, Store};
 use crate::upload::health::OffsiteHealth;
-use crate::upload::reconcile::{ReconciledState, is_new_incarnation, reconcile_state};
-use crate::upload::source_check::SourceHasher;
+use crate::upload::local_integrity_check::SourceHasher;
+use crate::upload::state_reconciliation::{ReconciledState, is_new_incarnation, reconcile_state};
 use crate::upload_error::UploadError;
 use crate::upload_state::{
     LastUpload, ManifestDigest, PendingManifest, UNUSED, UnitEntry, UnitEntryReader,
     UnitEntryWriter, UnitHashKey, UploadState, random_id, unit_count,
 };
+use crate::uploaded_pack::StoredPack;
 use bytes::Bytes;
 use disk::direct_read::UncachedFile;
 use disk::progress::ProgressMonitor;
-use etcd_file::FilePrefix;
+use etcd_file::LengthLimitedFile;
 use etcd_file::bolt::{BoltFile, unused_blocks_sequential};
-use etcd_file::snapshot_file::Trailer;
+use etcd_file::snapshot_trailer::SnapshotTrailer;
 use jiff::Timestamp;
 use repository::directory::{Repository, StoredBackup};
 use ring::digest::{SHA256, digest};
@@ -42,7 +42,7 @@ const FRAME_BYTES: usize = FRAME_UNITS * UNIT_BYTES;
 
 pub struct UploadSettings<'s> {
     /// `None` disables encryption, for a directory whose readers are trusted.
-    pub recipients: Option<&'s Recipients>,
+    pub recipients: Option<&'s AgeRecipients>,
     pub keep: OffsiteRetention,
     pub signer: &'s ManifestSigner,
     /// The node's logbook, or empty.
@@ -65,25 +65,25 @@ pub struct UploadOutcome {
     pub key_since: Option<Timestamp>,
 }
 
-/// Uploads a backup. `states` holds the state directories of all destinations. After a failure, the
-/// next call resumes the upload.
+/// Uploads a backup. `state_root` holds the state directories of all destinations. After a
+/// failure, the next call resumes the upload.
 pub fn upload_backup(
     backup: &StoredBackup,
     store: &dyn Store,
-    states: &Path,
+    state_root: &Path,
     settings: &UploadSettings<'_>,
     now: Timestamp,
     monitor: &dyn ProgressMonitor,
 ) -> Result<UploadOutcome, UploadError> {
-    let dir = state_dir(states, &store.name());
+    let dir = state_dir(state_root, &store.name());
     upload_with_state(&dir, None, backup, store, settings, now, monitor)
 }
 
-/// Uploads a backup with the state in `dir`. `former` is the lineage to use for a previous
+/// Uploads a backup with the state in `dir`. `final_lineage` is the lineage to use for a previous
 /// incarnation's final backup, which is retained longer.
 pub(crate) fn upload_with_state(
     dir: &Path,
-    former: Option<LineageId>,
+    final_lineage: Option<UploadLineageId>,
     backup: &StoredBackup,
     store: &dyn Store,
     settings: &UploadSettings<'_>,
@@ -93,25 +93,29 @@ pub(crate) fn upload_with_state(
     // Concurrent uploads would be correct, but would cost twice as much.
     let _lock = Repository::create(dir)?.lock()?;
     mount_check::check(store, dir)?;
-    let mut shipment = UploadSession::begin(backup, store, dir, settings, now, former, monitor)?;
-    if let Some(copied) = shipment.existing_upload() {
-        return Ok(copied);
+    let mut session =
+        UploadSession::begin(backup, store, dir, settings, now, final_lineage, monitor)?;
+    if let Some(outcome) = session.existing_upload() {
+        return Ok(outcome);
     }
-    shipment.send_files(monitor)?;
-    shipment.finish()
+    session.send_files(monitor)?;
+    session.finish()
 }
 
 /// Returns the last upload to a destination and the health of all, according to the local state.
 #[must_use]
-pub(crate) fn load_last_upload(states: &Path, place: &str) -> Option<(LastUpload, OffsiteHealth)> {
-    let state = UploadState::read(&state_dir(states, place))?;
+pub(crate) fn load_last_upload(
+    state_root: &Path,
+    url: &str,
+) -> Option<(LastUpload, OffsiteHealth)> {
+    let state = UploadState::read(&state_dir(state_root, url))?;
     let health = OffsiteHealth::from_state(&state);
     Some((state.last?, health))
 }
 
-pub(crate) fn state_dir(states: &Path, place: &str) -> PathBuf {
-    let name = blake3::hash(place.as_bytes()).to_hex();
-    states.join(name.as_str().get(..16).unwrap_or_default())
+pub(crate) fn state_dir(state_root: &Path, url: &str) -> PathBuf {
+    let name = blake3::hash(url.as_bytes()).to_hex();
+    state_root.join(name.as_str().get(..16).unwrap_or_default())
 }
 
 struct UploadSession<'s> {
@@ -121,14 +125,14 @@ struct UploadSession<'s> {
     settings: &'s UploadSettings<'s>,
     state: UploadState,
     hash_key: UnitHashKey,
-    lifetime: UploadLifetime,
+    lifetime: UploadExpiryTimes,
     /// The marks to store once the upload completes.
-    marks: CoveredPeriods,
+    marks: FilledRetentionPeriods,
     now: Timestamp,
     /// Whether the last off-site backup is intact.
-    is_last_whole: bool,
+    is_last_intact: bool,
     /// The numbers of the referenced packs, in manifest order.
-    used: Vec<u32>,
+    used_packs: Vec<u32>,
     index_of: HashMap<u32, u32>,
     open: Option<OpenPack>,
     map: Vec<u8>,
@@ -140,7 +144,7 @@ struct UploadSession<'s> {
 /// A pack that is being filled.
 struct OpenPack {
     number: u32,
-    sealing: ObjectEncoder,
+    encoder: ObjectEncoder,
     frame: Vec<u8>,
     units: u64,
 }
@@ -152,13 +156,13 @@ impl<'s> UploadSession<'s> {
         dir: &'s Path,
         settings: &'s UploadSettings<'s>,
         now: Timestamp,
-        former: Option<LineageId>,
+        final_lineage: Option<UploadLineageId>,
         monitor: &dyn ProgressMonitor,
     ) -> Result<Self, UploadError> {
         let record = &backup.record;
         let cluster = parse_cluster_id(backup)?;
         let state_error = UploadError::state(dir);
-        let recipients = settings.recipients.map_or("", Recipients::fingerprint);
+        let recipients = settings.recipients.map_or("", AgeRecipients::fingerprint);
         let earlier = UploadState::read(dir);
         let key_since = earlier.as_ref().and_then(|earlier| {
             let is_same = earlier.recipients == recipients;
@@ -169,24 +173,24 @@ impl<'s> UploadSession<'s> {
             }
         });
         let fresh = || {
-            let state = UploadState::new(cluster, &record.node, recipients, former);
+            let state = UploadState::new(cluster, &record.node, recipients, final_lineage);
             let mut state = state.map_err(state_error)?;
             state.key_since = key_since;
             Ok(state)
         };
-        let kept = earlier.filter(|state| {
-            let is_right = former.is_none_or(|lineage| state.holder().lineage == lineage);
-            is_right
+        let reusable = earlier.filter(|state| {
+            let is_same_lineage = final_lineage.is_none_or(|lineage| state.lineage().id == lineage);
+            is_same_lineage
                 && state.belongs_to(cluster, &record.node, recipients)
                 && !is_new_incarnation(state, backup)
         });
-        let state = match kept {
+        let state = match reusable {
             Some(state) => state,
             None => fresh()?,
         };
         let ReconciledState {
             mut state,
-            is_last_whole,
+            is_last_intact,
         } = reconcile_state(state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
             state_error(io::Error::other(
@@ -195,8 +199,8 @@ impl<'s> UploadSession<'s> {
         })?;
         state.begin_lock(store.lock_mode());
         let mut marks = state.marks.clone();
-        let lifetime = match former {
-            Some(_) => UploadLifetime::for_final_backup(now),
+        let lifetime = match final_lineage {
+            Some(_) => UploadExpiryTimes::for_final_backup(now),
             None => settings.keep.assign_lifetime(now, &mut marks),
         };
         Ok(UploadSession {
@@ -209,8 +213,8 @@ impl<'s> UploadSession<'s> {
             lifetime,
             marks,
             now,
-            is_last_whole,
-            used: Vec::new(),
+            is_last_intact,
+            used_packs: Vec::new(),
             index_of: HashMap::new(),
             open: None,
             map: Vec::new(),
@@ -222,9 +226,9 @@ impl<'s> UploadSession<'s> {
 
     fn existing_upload(&self) -> Option<UploadOutcome> {
         let copy = self.state.last.clone()?;
-        let key = OffsiteKey::parse_relative(&copy.manifest)?;
+        let key = OffsiteObjectKey::parse_relative(&copy.manifest)?;
         let is_enough = self.settings.only_if_lost || copy.backup == self.backup.name();
-        (is_enough && self.is_last_whole).then_some(UploadOutcome {
+        (is_enough && self.is_last_intact).then_some(UploadOutcome {
             copy,
             expires: key.expires,
             sent_bytes: 0,
@@ -269,11 +273,11 @@ impl<'s> UploadSession<'s> {
             let problem = format!("the database is corrupt or unreadable: {problem}");
             UploadError::backup(self.backup, problem)
         };
-        let data_bytes = match Trailer::from_file_size(file.size_bytes) {
-            Trailer::Present { data_bytes } => data_bytes,
+        let data_bytes = match SnapshotTrailer::from_file_size(file.size_bytes) {
+            SnapshotTrailer::Present { data_bytes } => data_bytes,
             _ => file.size_bytes,
         };
-        let data = FilePrefix::new(file, data_bytes);
+        let data = LengthLimitedFile::new(file, data_bytes);
         let bolt = BoltFile::open(&data).map_err(|error| problem(error.to_string()))?;
         let unused = unused_blocks_sequential(&bolt, UNIT_BYTES as u64);
         Ok((
@@ -295,47 +299,47 @@ impl<'s> UploadSession<'s> {
         let state_error = UploadError::state(self.dir);
         let role = name.replace(self.backup.name(), "");
         let (expires, lock) = (self.lifetime.manifest_expires, self.store.lock_mode());
-        let lasting = self.state.reusable_packs(expires, lock, self.settings.keep);
-        let mut known = UnitEntryReader::open(&self.state, self.dir, &role);
-        let mut noting = UnitEntryWriter::new(self.dir).map_err(state_error)?;
+        let reusable = self.state.reusable_packs(expires, lock, self.settings.keep);
+        let mut previous = UnitEntryReader::open(&self.state, self.dir, &role);
+        let mut writer = UnitEntryWriter::new(self.dir).map_err(state_error)?;
         let mut reader = file.into_reader();
         let mut unused = unused.iter().peekable();
         let mut extents = ExtentMapBuilder::default();
         let mut hashes = blake3::Hasher::new();
-        let mut proof = SourceHasher::for_file(self.backup, name);
+        let mut source_hasher = SourceHasher::for_file(self.backup, name);
         let mut unit = [0; UNIT_BYTES];
         for index in 0..unit_count(bytes) {
             let start = index * UNIT_BYTES as u64;
             let length = (bytes - start).min(UNIT_BYTES as u64) as usize;
             let unit = unit.get_mut(..length).unwrap_or_default();
             reader.read_exact(unit).map_err(&read_error)?;
-            proof.update(unit);
-            let known = known.next();
+            source_hasher.update(unit);
+            let previous = previous.next();
             while unused.next_if(|range| range.end <= start).is_some() {}
             let is_unused = unused.peek().is_some_and(|range| range.start <= start);
             let entry = if is_unused {
                 UnitEntry::UNUSED
             } else {
                 let hash = self.hash_key.hash(unit);
-                let stored = known
+                let stored = previous
                     .into_iter()
                     .flatten()
-                    .find(|entry| entry.hash == hash && lasting.contains(&entry.pack));
+                    .find(|entry| entry.hash == hash && reusable.contains(&entry.pack));
                 let entry = match stored {
                     Some(entry) => entry,
                     None => self.add_unit(unit, hash)?,
                 };
                 let pack = self.manifest_index(entry.pack);
-                extents.push(index, pack, entry.place.into());
+                extents.push(index, pack, entry.offset.into());
                 entry
             };
             hashes.update(&entry.hash);
-            noting.add(entry).map_err(state_error)?;
+            writer.add(entry).map_err(state_error)?;
             if self.is_pack_full()
                 && let Some(open) = self.open.take()
             {
-                let begun = noting.save().map_err(state_error)?;
-                self.send_pack(open, &BTreeMap::from([(role.clone(), begun)]))?;
+                let partial = writer.save().map_err(state_error)?;
+                self.send_pack(open, &BTreeMap::from([(role.clone(), partial)]))?;
             }
             if monitor.advance(length as u64).is_break() {
                 return Err(UploadError::Stopped);
@@ -343,9 +347,9 @@ impl<'s> UploadSession<'s> {
         }
         let mut trailer = Vec::new();
         reader.read_to_end(&mut trailer).map_err(&read_error)?;
-        proof.update(&trailer);
+        source_hasher.update(&trailer);
         // Do not complete the upload if the file was corrupted after its verification.
-        if !proof.matches_metadata(self.backup, name) {
+        if !source_hasher.matches_metadata(self.backup, name) {
             let problem = format!("{name} is corrupt: it has changed since it was verified");
             return Err(UploadError::backup(self.backup, problem));
         }
@@ -361,16 +365,16 @@ impl<'s> UploadSession<'s> {
             extents: count,
             hash: hashes.finalize().to_hex().to_string(),
         });
-        let noted = noting.save().map_err(state_error)?;
-        self.state.begun.insert(role, noted);
+        let units_file = writer.save().map_err(state_error)?;
+        self.state.begun.insert(role, units_file);
         Ok(())
     }
 
     /// Returns the index of a pack in the manifest, adding the pack if necessary.
     fn manifest_index(&mut self, pack: u32) -> u32 {
-        let next = u32::try_from(self.used.len()).unwrap_or(u32::MAX);
+        let next = u32::try_from(self.used_packs.len()).unwrap_or(u32::MAX);
         *self.index_of.entry(pack).or_insert_with(|| {
-            self.used.push(pack);
+            self.used_packs.push(pack);
             next
         })
     }
@@ -382,31 +386,31 @@ impl<'s> UploadSession<'s> {
             Some(open) => open,
             none => none.insert(OpenPack {
                 number: self.state.next_pack(),
-                sealing: ObjectEncoder::new(self.settings.recipients).map_err(UploadError::Seal)?,
+                encoder: ObjectEncoder::new(self.settings.recipients).map_err(UploadError::Seal)?,
                 frame: Vec::with_capacity(FRAME_BYTES),
                 units: 0,
             }),
         };
-        let place = u32::try_from(open.units).unwrap_or(u32::MAX);
+        let offset = u32::try_from(open.units).unwrap_or(u32::MAX);
         open.frame.extend_from_slice(unit);
         open.units += 1;
         // Pad the short last unit of a file, so that later units in the pack stay aligned.
         open.frame
             .resize(open.frame.len().next_multiple_of(UNIT_BYTES), 0);
         if open.frame.len() >= FRAME_BYTES {
-            open.sealing.add(&open.frame).map_err(UploadError::Seal)?;
+            open.encoder.add(&open.frame).map_err(UploadError::Seal)?;
             open.frame.clear();
         }
         Ok(UnitEntry {
             hash,
             pack: open.number,
-            place,
+            offset,
         })
     }
 
     fn is_pack_full(&self) -> bool {
         let open = self.open.as_ref();
-        open.is_some_and(|open| open.sealing.packed_bytes >= PACK_BYTES)
+        open.is_some_and(|open| open.encoder.compressed_bytes >= PACK_BYTES)
     }
 
     /// Uploads a pack, and saves the state with the unit entries so far.
@@ -416,9 +420,9 @@ impl<'s> UploadSession<'s> {
         begun: &BTreeMap<String, crate::upload_state::UnitsFile>,
     ) -> Result<(), UploadError> {
         if !open.frame.is_empty() {
-            open.sealing.add(&open.frame).map_err(UploadError::Seal)?;
+            open.encoder.add(&open.frame).map_err(UploadError::Seal)?;
         }
-        let object: Bytes = open.sealing.finish().map_err(UploadError::Seal)?.into();
+        let object: Bytes = open.encoder.finish().map_err(UploadError::Seal)?.into();
         let sha256 = hex(digest(&SHA256, &object).as_ref());
         let mut key = self.random_key()?;
         // A retry after a lost response finds the object present. The node may lack permission to
@@ -440,12 +444,14 @@ impl<'s> UploadSession<'s> {
             ..StoredPack::default()
         };
         self.state.add_pack(open.number, pack);
-        let mut noted = self.state.clone();
-        noted.begun.extend(begun.clone());
-        noted.write(self.dir).map_err(UploadError::state(self.dir))
+        let mut checkpoint = self.state.clone();
+        checkpoint.begun.extend(begun.clone());
+        checkpoint
+            .write(self.dir)
+            .map_err(UploadError::state(self.dir))
     }
 
-    fn random_key(&self) -> Result<OffsiteKey, UploadError> {
+    fn random_key(&self) -> Result<OffsiteObjectKey, UploadError> {
         let id = random_id().map_err(UploadError::state(self.dir))?;
         Ok(self.key(OffsiteObjectKind::Pack { id }, self.lifetime.packs_expire))
     }
@@ -455,17 +461,17 @@ impl<'s> UploadSession<'s> {
         self.sent_objects += 1;
     }
 
-    fn key(&self, kind: OffsiteObjectKind, expires: Timestamp) -> OffsiteKey {
-        OffsiteKey {
+    fn key(&self, kind: OffsiteObjectKind, expires: Timestamp) -> OffsiteObjectKey {
+        OffsiteObjectKey {
             class: self.lifetime.class,
-            holder: self.state.holder(),
+            lineage: self.state.lineage(),
             expires,
             kind,
             encrypted: self.settings.recipients.is_some(),
         }
     }
 
-    fn put(&mut self, key: &OffsiteKey, object: Bytes) -> Result<(), UploadError> {
+    fn put(&mut self, key: &OffsiteObjectKey, object: Bytes) -> Result<(), UploadError> {
         let name = key.to_string();
         let bytes = object.len() as u64;
         if self.store.put(&name, object.clone())? == PutOutcome::Exists {
@@ -489,7 +495,7 @@ impl<'s> UploadSession<'s> {
             revision: record.snapshot.revision,
         };
         let key = self.key(kind, self.lifetime.manifest_expires);
-        let packs = self.used.iter().filter_map(|number| {
+        let packs = self.used_packs.iter().filter_map(|number| {
             let pack = self.state.packs.get(number)?;
             Some(ManifestPack {
                 key: pack.key.clone(),
@@ -520,28 +526,30 @@ impl<'s> UploadSession<'s> {
             copied_at: self.now,
             manifest: key.relative_name(),
         };
-        self.used.sort_unstable();
-        let writing = PendingManifest {
+        self.used_packs.sort_unstable();
+        let pending = PendingManifest {
             copy: copy.clone(),
             marks: self.marks.clone(),
-            packs: to_ranges(self.used.iter().copied()),
+            packs: to_ranges(self.used_packs.iter().copied()),
             object: Some(ManifestDigest {
                 bytes: object.len() as u64,
                 sha256: hex(digest(&SHA256, &object).as_ref()),
             }),
         };
-        self.put_pack_references(&key, &writing)?;
+        self.put_pack_references(&key, &pending)?;
         let state_error = UploadError::state(self.dir);
-        self.state.writing = Some(writing.clone());
+        self.state.writing = Some(pending.clone());
         self.state.write(self.dir).map_err(state_error)?;
         self.put(&key, object)?;
         let (known, expiration) = (self.state.early_rule, self.store.last_expiration());
-        let kept = (key.class, self.settings.keep);
+        let retention = (key.class, self.settings.keep);
         self.state.early_rule =
-            PrematureExpiryRule::after_upload(known, expiration, kept, self.now);
+            PrematureExpiryRule::after_upload(known, expiration, retention, self.now);
         self.state.writing = None;
-        self.state.life.clone_from(&self.backup.record.life);
-        self.state.commit_upload(writing);
+        self.state
+            .incarnation
+            .clone_from(&self.backup.record.incarnation);
+        self.state.commit_upload(pending);
         self.state.write(self.dir).map_err(state_error)?;
         self.state
             .remove_stale_unit_files(self.dir)
@@ -561,17 +569,17 @@ impl<'s> UploadSession<'s> {
     /// the private key.
     fn put_pack_references(
         &mut self,
-        key: &OffsiteKey,
-        writing: &PendingManifest,
+        key: &OffsiteObjectKey,
+        pending: &PendingManifest,
     ) -> Result<(), UploadError> {
-        let mut needs = self.state.to_pack_references(writing);
-        needs.member = Some(self.backup.record.member.id.clone());
+        let mut references = self.state.to_pack_references(pending);
+        references.member = Some(self.backup.record.member.id.clone());
         let cluster = self.backup.record.cluster.as_ref();
-        needs.cluster = cluster.map(|cluster| short_sha256(cluster.uid.as_bytes()));
-        let needs = serde_json::to_vec(&needs);
-        let needs = needs.map_err(|error| UploadError::Seal(error.into()))?;
-        let packed = encode_object(&needs, None).map_err(UploadError::Seal)?;
-        let name = CompanionObject::Needs.name(&key.to_string());
+        references.cluster = cluster.map(|cluster| short_sha256(cluster.uid.as_bytes()));
+        let references = serde_json::to_vec(&references);
+        let references = references.map_err(|error| UploadError::Seal(error.into()))?;
+        let packed = encode_object(&references, None).map_err(UploadError::Seal)?;
+        let name = SidecarObjectKind::References.name(&key.to_string());
         if self.store.put(&name, packed.clone())? == PutOutcome::Created {
             self.count_sent(&packed);
         }
@@ -579,7 +587,7 @@ impl<'s> UploadSession<'s> {
     }
 }
 
-fn encode_object(content: &[u8], recipients: Option<&Recipients>) -> io::Result<Bytes> {
+fn encode_object(content: &[u8], recipients: Option<&AgeRecipients>) -> io::Result<Bytes> {
     let mut encoder = ObjectEncoder::new(recipients)?;
     encoder.add(content)?;
     Ok(encoder.finish()?.into())

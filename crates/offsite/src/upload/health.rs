@@ -1,7 +1,7 @@
 //! Summarizes the health of a node's off-site backups.
 
-use crate::format::{ObjectLoss, OffsiteKey};
-use crate::lifecycle::PrematureExpiryRule;
+use crate::format::{ObjectLossKind, OffsiteObjectKey};
+use crate::lifecycle_rules::PrematureExpiryRule;
 use crate::upload_state::UploadState;
 use jiff::{SignedDuration, Timestamp};
 
@@ -27,19 +27,20 @@ pub struct OffsiteHealth {
 pub struct LostOffsiteBackup {
     /// The name of the backup.
     pub backup: String,
-    pub loss: ObjectLoss,
+    pub loss: ObjectLossKind,
     pub since: Timestamp,
 }
 
 impl OffsiteHealth {
     pub(crate) fn from_state(state: &UploadState) -> Self {
-        let backup = |manifest: &str| OffsiteKey::parse_relative(manifest)?.into_backup_name();
-        let whole = state.copies.iter().filter(|copy| copy.lost.is_none());
-        let whole: Vec<_> = whole.filter_map(|copy| backup(&copy.manifest)).collect();
+        let backup =
+            |manifest: &str| OffsiteObjectKey::parse_relative(manifest)?.into_backup_name();
+        let intact = state.copies.iter().filter(|copy| copy.lost.is_none());
+        let intact: Vec<_> = intact.filter_map(|copy| backup(&copy.manifest)).collect();
         let lost = state.copies.iter().rev().filter_map(|copy| {
             let (loss, since) = copy.lost?;
             // A backup that was uploaded again is not lost.
-            let backup = backup(&copy.manifest).filter(|backup| !whole.contains(backup))?;
+            let backup = backup(&copy.manifest).filter(|backup| !intact.contains(backup))?;
             Some(LostOffsiteBackup {
                 backup,
                 loss,
@@ -64,8 +65,8 @@ impl OffsiteHealth {
     }
 
     fn losses(&self, now: Timestamp) -> Option<String> {
-        let mut news = self.lost.iter();
-        let newest = news.find(|lost| now.duration_since(lost.since) < LOSS_REPORT_PERIOD)?;
+        let mut losses = self.lost.iter();
+        let newest = losses.find(|lost| now.duration_since(lost.since) < LOSS_REPORT_PERIOD)?;
         let count = match self.lost.len() {
             1 => "1 off-site backup is not restorable:".into(),
             count => format!("{count} off-site backups are not restorable. For example,"),

@@ -1,14 +1,14 @@
 //! Uploads backups from a node, and repairs what the object store has lost.
 //!
-//! [`latest_backup`] chooses the backup, [`backup`] uploads it, and [`health`] reports losses. Each
+//! [`node_uploader`] chooses the backup, [`backup`] uploads it, and [`health`] reports losses. Each
 //! upload first reconciles the local state with the store and scrubs some objects.
 
 pub mod backup;
 pub mod health;
-pub mod latest_backup;
-pub mod logbook;
-mod previous_cluster;
-mod reconcile;
+mod local_integrity_check;
+pub mod logbook_entry;
+pub mod node_uploader;
+mod previous_cluster_backup;
 mod scrub;
-mod source_check;
-mod untracked;
+mod state_reconciliation;
+mod untracked_backups;

@@ -1,11 +1,11 @@
 //! Scrubs packs and manifests in rotation, because a listing does not reveal corruption. Comparing
 //! their hashes needs no private key.
 
-use crate::format::{CompanionObject, ObjectLoss, ROOT};
-use crate::pack_state::StoredPack;
-use crate::remote_packs::{PackListing, mark_corrupt};
+use crate::format::{ObjectLossKind, ROOT, SidecarObjectKind};
+use crate::pack_listing::{PackListing, mark_corrupt};
 use crate::store::{Store, StoreError, StoredObject};
 use crate::upload_state::{ScrubTimes, TrackedBackup};
+use crate::uploaded_pack::StoredPack;
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
 use ring::digest::{SHA256, digest};
@@ -32,33 +32,33 @@ impl ScrubTimes {
 pub(crate) fn scrub_packs(
     packs: &mut BTreeMap<u32, StoredPack>,
     checked: &mut ScrubTimes,
-    stored: &PackListing,
+    listing: &PackListing,
     store: &dyn Store,
-    (now, mut left): (Timestamp, u64),
+    (now, mut budget): (Timestamp, u64),
     monitor: &dyn ProgressMonitor,
 ) {
     let is_day_over = |since: Timestamp| now.duration_since(since).abs() >= DAY;
-    let is_turn = !packs.is_empty() && checked.is_scrub_due(now);
-    if is_turn {
+    let is_due = !packs.is_empty() && checked.is_scrub_due(now);
+    if is_due {
         checked.turn_at = Some(now);
     }
     let mut failed = Vec::new();
     let mut has_read = false;
-    for number in scrub_order(packs, stored, is_turn) {
+    for number in scrub_order(packs, listing, is_due) {
         let Some(pack) = packs.get_mut(&number) else {
             continue;
         };
-        let Some(rest) = left.checked_sub(pack.bytes) else {
+        let Some(rest) = budget.checked_sub(pack.bytes) else {
             break;
         };
-        left = rest;
+        budget = rest;
         match scrub_pack(pack, store) {
             Ok(None) => {
                 has_read = true;
                 pack.seen_at = Some(now);
                 pack.found = None;
                 pack.fails_since = None;
-                pack.is_mark_wrong = stored.is_marked(&pack.key);
+                pack.is_mark_wrong = listing.is_marked(&pack.key);
             }
             Ok(Some(loss)) => {
                 pack.found = Some((loss, now));
@@ -77,7 +77,7 @@ pub(crate) fn scrub_packs(
             if let Some(pack) = packs.get_mut(&number) {
                 let since = *pack.fails_since.get_or_insert(now);
                 if is_day_over(since) {
-                    pack.found = Some((ObjectLoss::Damaged, now));
+                    pack.found = Some((ObjectLossKind::Damaged, now));
                 }
             }
         }
@@ -86,42 +86,50 @@ pub(crate) fn scrub_packs(
 
 /// Returns the pack numbers in scrub order: marked as corrupt, previously failed, then least
 /// recently checked.
-fn scrub_order(packs: &BTreeMap<u32, StoredPack>, stored: &PackListing, is_turn: bool) -> Vec<u32> {
+fn scrub_order(packs: &BTreeMap<u32, StoredPack>, listing: &PackListing, is_due: bool) -> Vec<u32> {
     let listed = packs.iter().filter(|(_, pack)| {
-        let listed = stored.listed_loss(&pack.key, pack.bytes);
-        listed.is_none() && (is_turn || pack.has_unchecked_marker(stored))
+        let listed = listing.listed_loss(&pack.key, pack.bytes);
+        listed.is_none() && (is_due || pack.has_unchecked_marker(listing))
     });
-    let mut waiting: Vec<_> = listed.collect();
+    let mut queue: Vec<_> = listed.collect();
     let fails = |pack: &StoredPack| pack.found.is_none() && pack.fails_since.is_some();
-    waiting.sort_by_key(|(_, pack)| {
-        let looked_at = pack.seen_at.max(pack.found.map(|(_, at)| at));
-        (!pack.has_unchecked_marker(stored), !fails(pack), looked_at)
+    queue.sort_by_key(|(_, pack)| {
+        let checked_at = pack.seen_at.max(pack.found.map(|(_, at)| at));
+        (
+            !pack.has_unchecked_marker(listing),
+            !fails(pack),
+            checked_at,
+        )
     });
     // The store may just have been slow on the days when this pack failed.
-    let may_be_whole = |pack: &StoredPack| pack.found.is_some() && pack.fails_since.is_some();
-    if let Some(first) = waiting.iter().position(|(_, pack)| may_be_whole(pack)) {
-        let first = waiting.remove(first);
-        waiting.insert(0, first);
+    let may_be_intact = |pack: &StoredPack| pack.found.is_some() && pack.fails_since.is_some();
+    if let Some(first) = queue.iter().position(|(_, pack)| may_be_intact(pack)) {
+        let first = queue.remove(first);
+        queue.insert(0, first);
     }
-    if waiting.iter().any(|(_, pack)| pack.fails_since.is_some()) {
+    if queue.iter().any(|(_, pack)| pack.fails_since.is_some()) {
         // Read a good pack first, to learn whether the store serves anything.
         let is_good = |pack: &StoredPack| pack.found.is_none() && !fails(pack);
-        if let Some(last) = waiting.iter().rposition(|(_, pack)| is_good(pack)) {
-            let last = waiting.remove(last);
-            waiting.insert(0, last);
+        if let Some(last) = queue.iter().rposition(|(_, pack)| is_good(pack)) {
+            let last = queue.remove(last);
+            queue.insert(0, last);
         }
     }
-    waiting.into_iter().map(|(number, _)| *number).collect()
+    queue.into_iter().map(|(number, _)| *number).collect()
 }
 
 /// Manifests are small, and there are about 80.
 const DAILY_SCRUB_MANIFESTS: usize = 10;
 
 /// Returns whether a manifest has a corruption marker that is newer than its last scrub.
-pub(crate) fn has_unchecked_marker(made: &TrackedBackup, listed: &[StoredObject]) -> bool {
-    let note = CompanionObject::Damaged.name(&format!("{ROOT}/{}", made.manifest));
-    let note = listed.iter().find(|found| found.name == note);
-    note.is_some_and(|note| made.read.is_none_or(|(at, _)| Some(at) < note.written_at))
+pub(crate) fn has_unchecked_marker(tracked: &TrackedBackup, listed: &[StoredObject]) -> bool {
+    let marker = SidecarObjectKind::Corrupt.name(&format!("{ROOT}/{}", tracked.manifest));
+    let marker = listed.iter().find(|object| object.name == marker);
+    marker.is_some_and(|marker| {
+        tracked
+            .read
+            .is_none_or(|(at, _)| Some(at) < marker.written_at)
+    })
 }
 
 /// Scrubs the manifests that are marked as corrupt and, once a day, the least recently checked
@@ -133,22 +141,23 @@ pub(crate) fn scrub_manifests(
     store: &dyn Store,
     now: Timestamp,
 ) {
-    let mut waiting: Vec<_> = copies.iter_mut().collect();
-    waiting.retain(|made| {
-        made.object.is_some() && (checked.is_scrub_due(now) || has_unchecked_marker(made, listed))
+    let mut queue: Vec<_> = copies.iter_mut().collect();
+    queue.retain(|tracked| {
+        tracked.object.is_some()
+            && (checked.is_scrub_due(now) || has_unchecked_marker(tracked, listed))
     });
     // New manifests get no priority, because a day can add more than are scrubbed.
-    waiting.sort_by_key(|made| match made.read {
-        _ if has_unchecked_marker(made, listed) => None,
+    queue.sort_by_key(|tracked| match tracked.read {
+        _ if has_unchecked_marker(tracked, listed) => None,
         Some((at, _)) => Some(at),
-        None => made.backed_up_at(),
+        None => tracked.backed_up_at(),
     });
     let mut failures = 0;
-    for made in waiting.into_iter().take(DAILY_SCRUB_MANIFESTS) {
-        let Some(sent) = &made.object else {
+    for tracked in queue.into_iter().take(DAILY_SCRUB_MANIFESTS) {
+        let Some(sent) = &tracked.object else {
             continue;
         };
-        let is_damaged = match store.get(&format!("{ROOT}/{}", made.manifest), sent.bytes) {
+        let is_damaged = match store.get(&format!("{ROOT}/{}", tracked.manifest), sent.bytes) {
             Ok(object) => hex(digest(&SHA256, &object).as_ref()) != sent.sha256,
             Err(StoreError::TooLarge { .. }) => true,
             // The listing already shows this.
@@ -160,20 +169,20 @@ pub(crate) fn scrub_manifests(
                 continue;
             }
         };
-        made.read = Some((now, is_damaged));
+        tracked.read = Some((now, is_damaged));
     }
 }
 
-fn scrub_pack(pack: &StoredPack, store: &dyn Store) -> Result<Option<ObjectLoss>, StoreError> {
+fn scrub_pack(pack: &StoredPack, store: &dyn Store) -> Result<Option<ObjectLossKind>, StoreError> {
     let name = format!("{ROOT}/{}", pack.key);
     match store.get(&name, pack.bytes) {
         Ok(object) if hex(digest(&SHA256, &object).as_ref()) == pack.sha256 => Ok(None),
         Ok(_) | Err(StoreError::TooLarge { .. }) => {
             mark_corrupt(store, &name);
-            Ok(Some(ObjectLoss::Damaged))
+            Ok(Some(ObjectLossKind::Damaged))
         }
-        Err(StoreError::Missing { .. }) => Ok(Some(ObjectLoss::Missing)),
-        Err(StoreError::Archived { .. }) => Ok(Some(ObjectLoss::Archived)),
+        Err(StoreError::Missing { .. }) => Ok(Some(ObjectLossKind::Missing)),
+        Err(StoreError::Archived { .. }) => Ok(Some(ObjectLossKind::Archived)),
         Err(error) => Err(error),
     }
 }

@@ -1,8 +1,8 @@
 //! Tests the generated bucket lifecycle rules against years of simulated uploads.
 
 use jiff::{SignedDuration, Timestamp};
-use offsite::format::{CoveredPeriods, OffsiteRetention, RetentionClass};
-use offsite::lifecycle::expiration_days;
+use offsite::format::{FilledRetentionPeriods, OffsiteRetention, RetentionClass};
+use offsite::lifecycle_rules::expiration_days;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 const UNITS: usize = 12;
@@ -11,7 +11,7 @@ const UNITS: usize = 12;
 #[derive(Clone, Copy)]
 struct Pack {
     class: RetentionClass,
-    made: Timestamp,
+    created: Timestamp,
     expires: Timestamp,
 }
 
@@ -20,7 +20,7 @@ struct Pack {
 fn broken(keep: OffsiteRetention, hours: i64, days: impl Fn(RetentionClass) -> i64) -> usize {
     let mut now: Timestamp = "2026-11-01T00:30:00Z".parse().unwrap();
     let end = now + DAY * 800;
-    let mut marks = CoveredPeriods::default();
+    let mut marks = FilledRetentionPeriods::default();
     let mut packs: [Option<Pack>; UNITS] = [None; UNITS];
     let mut random = 1_u64;
     let mut broken = 0;
@@ -28,7 +28,7 @@ fn broken(keep: OffsiteRetention, hours: i64, days: impl Fn(RetentionClass) -> i
         let lifetime = keep.assign_lifetime(now, &mut marks);
         let new = Pack {
             class: lifetime.class,
-            made: now,
+            created: now,
             expires: lifetime.packs_expire,
         };
         for (unit, pack) in packs.iter_mut().enumerate() {
@@ -43,7 +43,8 @@ fn broken(keep: OffsiteRetention, hours: i64, days: impl Fn(RetentionClass) -> i
             }
         }
         let is_lost = |pack: &Pack| {
-            pack.made + DAY * i32::try_from(days(pack.class)).unwrap() < lifetime.manifest_expires
+            pack.created + DAY * i32::try_from(days(pack.class)).unwrap()
+                < lifetime.manifest_expires
         };
         let all = packs.iter().flatten().chain([&new]);
         broken += usize::from(all.into_iter().any(is_lost));
@@ -81,6 +82,7 @@ fn lost_cluster_keeps_recent_backups_a_month_and_one_a_year() {
     assert_eq!(days, [Some(32), Some(32), Some(71), Some(466)]);
     // Backups of previous clusters use the last class, regardless of the retention setting.
     let keep = "h=3".parse().unwrap();
-    let days = RetentionClass::ALL.map(|class| offsite::lifecycle::expiration_days(keep, class));
+    let days =
+        RetentionClass::ALL.map(|class| offsite::lifecycle_rules::expiration_days(keep, class));
     assert_eq!(days, [Some(32), None, None, Some(404)]);
 }

@@ -2,8 +2,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 use offsite::format::{
-    CoveredPeriods, Lineage, LineageId, OffsiteKey, OffsiteObjectKind, OffsiteRetention,
-    RetentionClass, prunable_objects,
+    FilledRetentionPeriods, OffsiteObjectKey, OffsiteObjectKind, OffsiteRetention, RetentionClass,
+    UploadLineage, UploadLineageId, prunable_objects,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,22 +25,22 @@ impl Random {
 struct Node {
     name: String,
     lineage: u64,
-    marks: CoveredPeriods,
+    marks: FilledRetentionPeriods,
     /// For each unit of the database the pack that has it.
-    packs: [Option<OffsiteKey>; UNITS],
+    packs: [Option<OffsiteObjectKey>; UNITS],
     is_dead: bool,
-    newest: Option<(Timestamp, OffsiteKey)>,
+    newest: Option<(Timestamp, OffsiteObjectKey)>,
 }
 
 /// The stored objects, each with the packs that it needs if it is a manifest.
-type Stored = BTreeMap<OffsiteKey, BTreeSet<OffsiteKey>>;
+type Stored = BTreeMap<OffsiteObjectKey, BTreeSet<OffsiteObjectKey>>;
 
 impl Node {
     fn new(number: u64) -> Node {
         Node {
             name: format!("node-{number}"),
             lineage: number,
-            marks: CoveredPeriods::default(),
+            marks: FilledRetentionPeriods::default(),
             packs: Default::default(),
             is_dead: false,
             newest: None,
@@ -52,10 +52,10 @@ impl Node {
         class: RetentionClass,
         expires: Timestamp,
         kind: OffsiteObjectKind,
-    ) -> OffsiteKey {
-        OffsiteKey {
+    ) -> OffsiteObjectKey {
+        OffsiteObjectKey {
             class,
-            holder: Lineage::new(1, &self.name, LineageId(self.lineage)),
+            lineage: UploadLineage::new(1, &self.name, UploadLineageId(self.lineage)),
             // Names have whole seconds.
             expires: Timestamp::from_second(expires.as_second()).unwrap(),
             kind,
@@ -113,7 +113,7 @@ fn assert_whole(stored: &Stored, history: u64) {
 }
 
 /// Returns a backup's name, which is also its upload time because all clocks are correct.
-fn name(key: &OffsiteKey) -> String {
+fn name(key: &OffsiteObjectKey) -> String {
     match &key.kind {
         OffsiteObjectKind::Manifest { backup, .. } => backup.clone(),
         OffsiteObjectKind::Pack { .. } => String::new(),
@@ -139,7 +139,7 @@ fn prune_keeps_needed_objects_and_removes_the_rest() {
                 0 => {
                     (node.lineage, node.marks, node.packs) = (
                         random.below(u64::MAX),
-                        CoveredPeriods::default(),
+                        FilledRetentionPeriods::default(),
                         Default::default(),
                     )
                 }
@@ -155,7 +155,7 @@ fn prune_keeps_needed_objects_and_removes_the_rest() {
                     }
                     assert_whole(&stored, history);
                     for node in &nodes {
-                        let Some((made, newest)) = &node.newest else {
+                        let Some((created, newest)) = &node.newest else {
                             continue;
                         };
                         assert!(
@@ -164,20 +164,20 @@ fn prune_keeps_needed_objects_and_removes_the_rest() {
                             node.name
                         );
                         let is_active =
-                            now.duration_since(*made) < DAY * 30 && newest.expires > now + DAY;
+                            now.duration_since(*created) < DAY * 30 && newest.expires > now + DAY;
                         // A node that has lost its state may have lost its cluster.
-                        let end = |key: &OffsiteKey| {
-                            let own = stored
-                                .keys()
-                                .filter(|other| other.holder == key.holder && other.is_manifest());
+                        let end = |key: &OffsiteObjectKey| {
+                            let own = stored.keys().filter(|other| {
+                                other.lineage == key.lineage && other.is_manifest()
+                            });
                             let last = own.max_by_key(|manifest| match &manifest.kind {
                                 OffsiteObjectKind::Manifest { backup, .. } => backup.clone(),
                                 OffsiteObjectKind::Pack { .. } => String::new(),
                             });
                             last.map(|last| last.expires)
                         };
-                        let is_left = |key: &&OffsiteKey| {
-                            key.holder.node == node.name
+                        let is_left = |key: &&OffsiteObjectKey| {
+                            key.lineage.node == node.name
                                 && now.duration_since(key.expires) > DAY * 2
                                 && end(key).is_none_or(|end| key.expires < end)
                         };

@@ -44,10 +44,10 @@ impl SimulatedClockStore {
         self.is_away.load(Ordering::Relaxed)
     }
 
-    fn refused(&self, what: &'static str, name: &str) -> StoreError {
+    fn refused(&self, action: &'static str, name: &str) -> StoreError {
         StoreError::Refused {
             store: self.name(),
-            what,
+            action,
             name: name.into(),
             problem: "403".into(),
         }
@@ -167,7 +167,7 @@ impl Year {
         (record.started_at, record.finished_at) = (clock, clock);
         record.node = NODES[node].into();
         // Alternating the two contents makes the revision go backward, so record no incarnation.
-        record.life = None;
+        record.incarnation = None;
         std::fs::write(backup.join("backup.json"), record.to_json().unwrap()).unwrap();
         repository
     }
@@ -214,7 +214,7 @@ impl Year {
 }
 
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes several minutes"]
 fn every_month_is_restorable_after_a_year_of_faults() {
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() {
@@ -239,7 +239,7 @@ fn every_month_is_restorable_after_a_year_of_faults() {
         revision: 0,
     };
     let mut numbers = YearRng(1);
-    let (mut made, mut failed, mut harmed) = (0, 0, 0);
+    let (mut created, mut failed, mut harmed) = (0, 0, 0);
     for hour in 0..HOURS {
         let now = start + SignedDuration::from_hours(hour);
         *year.store.now.lock().unwrap() = now;
@@ -255,7 +255,7 @@ fn every_month_is_restorable_after_a_year_of_faults() {
             let ahead = SignedDuration::from_hours(if is_ahead { 400 * 24 } else { 0 });
             let minutes = SignedDuration::from_mins(node as i64);
             if year.copy(node, now + ahead + minutes) {
-                made += 1;
+                created += 1;
             } else {
                 failed += 1;
             }
@@ -272,7 +272,7 @@ fn every_month_is_restorable_after_a_year_of_faults() {
             year.newest.clear();
         }
         if hour % 720 == 0 {
-            println!("{now}: {made} copies");
+            println!("{now}: {created} copies");
         }
         if hour % 24 == 12 {
             prune(&year.store, &OffsiteFilter::default(), false, false).unwrap();
@@ -293,10 +293,10 @@ fn every_month_is_restorable_after_a_year_of_faults() {
         let (_, report) = fetched.unwrap_or_else(|error| panic!("{}: {error}", copy.key));
         assert!(report.ok, "{}", copy.key);
         came += 1;
-        months.insert(copy.made.get(..7).unwrap().to_string());
+        months.insert(copy.created.get(..7).unwrap().to_string());
     }
     println!(
-        "{made} copies, {failed} failed, {harmed} objects harmed; {came} of {} come back, {lost} are marked; months {months:?}",
+        "{created} copies, {failed} failed, {harmed} objects harmed; {came} of {} come back, {lost} are marked; months {months:?}",
         all.len()
     );
     assert!(came > 100);

@@ -90,8 +90,8 @@ async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::E
             |problem| message(problem),
         ),
     };
-    let others = ExtraStatusFields::default();
+    let extra = ExtraStatusFields::default();
     context
-        .write_condition(&backup, CONDITION_FIELD_MANAGER, &update, others)
+        .write_condition(&backup, CONDITION_FIELD_MANAGER, &update, extra)
         .await
 }

@@ -2,7 +2,7 @@
 //! recorded in a ConfigMap. Deleting the CRD is not.
 
 use super::crd_problems::crd_reference;
-use super::saved_backups;
+use super::saved_backup_settings;
 use crate::cache::Cache;
 use crate::context::Context;
 use crate::install::crds;
@@ -14,8 +14,8 @@ use cluster_api::resources::{
     DEFAULT_TIME_ZONE, EtcdBackupPolicy, RetentionNumber, RetentionPolicy, RetentionType,
 };
 use cluster_client::api_error_message;
-use cluster_client::lenient_decode::Lenient;
-use cluster_client::names::{DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER, STATE_CONFIG_MAP};
+use cluster_client::lenient_decode::MaybeParsed;
+use cluster_client::object_names::{DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER, STATE_CONFIG_MAP};
 use cluster_client::watch::watch_objects;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -47,7 +47,7 @@ pub(crate) struct ClusterState {
     /// `None` if the CRD does not exist or is being deleted.
     pub crd_uid: Option<String>,
     pub exists: bool,
-    pub memory: Option<StoredState>,
+    pub stored: Option<StoredState>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,30 +59,30 @@ pub(crate) enum Decision {
 }
 
 #[must_use]
-pub(crate) fn decide(gate: bool, seen: &ClusterState) -> Decision {
-    let Some(crd_uid) = &seen.crd_uid else {
+pub(crate) fn decide(gate: bool, observed: &ClusterState) -> Decision {
+    let Some(crd_uid) = &observed.crd_uid else {
         return Decision::CreateCrd;
     };
     if !gate {
         return Decision::Nothing;
     }
-    let remember = |opted_out| {
-        let memory = StoredState {
+    let store = |opted_out| {
+        let stored = StoredState {
             crd_uid: crd_uid.clone(),
             opted_out,
         };
-        if seen.memory.as_ref() == Some(&memory) {
+        if observed.stored.as_ref() == Some(&stored) {
             Decision::Nothing
         } else {
-            Decision::Store(memory)
+            Decision::Store(stored)
         }
     };
-    match &seen.memory {
+    match &observed.stored {
         // Recreating `Backup/default` opts back in.
-        _ if seen.exists => remember(false),
+        _ if observed.exists => store(false),
         None => Decision::Create,
-        Some(memory) if memory.opted_out => Decision::Nothing,
-        Some(memory) if memory.crd_uid == *crd_uid => remember(true),
+        Some(stored) if stored.opted_out => Decision::Nothing,
+        Some(stored) if stored.crd_uid == *crd_uid => store(true),
         // `Backup/default` was deleted along with its CRD, which is not an opt-out.
         Some(_) => Decision::Create,
     }
@@ -135,15 +135,19 @@ fn needs_action<K>(event: watcher::Event<K>) -> bool {
 
 async fn reconcile(context: &Context) -> Result<(), kube::Error> {
     loop {
-        let seen = read_state(context).await?;
-        let opted_out = seen.memory.as_ref().is_some_and(|memory| memory.opted_out) && !seen.exists;
+        let observed = read_state(context).await?;
+        let opted_out = observed
+            .stored
+            .as_ref()
+            .is_some_and(|stored| stored.opted_out)
+            && !observed.exists;
         context.state.update(|state| state.opted_out = opted_out);
-        let decision = decide(context.options.automated_backup, &seen);
+        let decision = decide(context.options.automated_backup, &observed);
         match decision {
             Decision::Nothing => return Ok(()),
             Decision::CreateCrd => {
                 // The CRD was deleted, possibly to install a replacement.
-                if seen.memory.is_some() {
+                if observed.stored.is_some() {
                     tokio::time::sleep(CRD_REPLACEMENT_GRACE_PERIOD).await;
                     if read_state(context).await?.crd_uid.is_some() {
                         continue;
@@ -156,20 +160,20 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
             Decision::Create => {
-                saved_backups::restore(context).await?;
-                if let Some(made) = create(context).await? {
+                saved_backup_settings::restore(context).await?;
+                if let Some(created) = create(context).await? {
                     let note = format!(
                         "created Backup/{DEFAULT_BACKUP}: automated backups are now enabled \
                          on every control-plane node"
                     );
                     tracing::info!("{note}");
-                    let object = made.object_ref(&context.cluster.group);
+                    let object = created.object_ref(&context.cluster.group);
                     let reason = StatusReason::DefaultBackupCreated;
                     context.events.normal(&object, reason, &note).await;
                 }
             }
-            Decision::Store(memory) => {
-                if memory.opted_out {
+            Decision::Store(stored) => {
+                if stored.opted_out {
                     let note = format!(
                         "Backup/{DEFAULT_BACKUP} was deleted, so automated backups are \
                          disabled; recreate Backup/{DEFAULT_BACKUP} to enable them"
@@ -177,11 +181,11 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                     tracing::warn!("{note}");
                     // The event goes on the CRD, because `Backup/default` is gone.
                     let mut crd = crd_reference(&context.cluster.group.crd_name::<Backup>());
-                    crd.uid = seen.crd_uid;
+                    crd.uid = observed.crd_uid;
                     let reason = StatusReason::DefaultBackupOptedOut;
                     context.events.warning(&crd, reason, &note).await;
                 }
-                store_state(context, &memory).await?;
+                store_state(context, &stored).await?;
             }
         }
     }
@@ -193,13 +197,13 @@ async fn read_state(context: &Context) -> Result<ClusterState, kube::Error> {
     let read_uid = || async {
         let name = group.crd_name::<Backup>();
         let definition = definitions.get_metadata_opt(&name).await?;
-        let definition = definition.filter(|found| found.metadata.deletion_timestamp.is_none());
-        Ok::<_, kube::Error>(definition.and_then(|found| found.metadata.uid))
+        let definition = definition.filter(|crd| crd.metadata.deletion_timestamp.is_none());
+        Ok::<_, kube::Error>(definition.and_then(|crd| crd.metadata.uid))
     };
     let mut crd_uid = read_uid().await?;
-    let backups: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &group);
+    let backups: Api<MaybeParsed<Backup>> = Api::all_with(context.client.clone(), &group);
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
-    let memory = maps.get_opt(STATE_CONFIG_MAP).await?.and_then(|map| {
+    let stored = maps.get_opt(STATE_CONFIG_MAP).await?.and_then(|map| {
         let data = map.data?;
         Some(StoredState {
             crd_uid: data.get(DEFAULT_BACKUP_CRD_KEY)?.clone(),
@@ -215,7 +219,7 @@ async fn read_state(context: &Context) -> Result<ClusterState, kube::Error> {
     Ok(ClusterState {
         exists,
         crd_uid,
-        memory,
+        stored,
     })
 }
 
@@ -242,7 +246,7 @@ async fn create(context: &Context) -> Result<Option<Backup>, kube::Error> {
         context.client.request::<Backup>(request).await
     };
     match context.write(creating).await {
-        Ok(made) => Ok(Some(made)),
+        Ok(created) => Ok(Some(created)),
         // The API server takes a moment to serve a new CRD.
         Err(kube::Error::Api(status)) if status.code == 404 => {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -269,10 +273,10 @@ fn strict_create_request(
     .map_err(kube::Error::HttpError)
 }
 
-async fn store_state(context: &Context, memory: &StoredState) -> Result<(), kube::Error> {
+async fn store_state(context: &Context, stored: &StoredState) -> Result<(), kube::Error> {
     let data = json!({
-        DEFAULT_BACKUP_CRD_KEY: memory.crd_uid,
-        OPTED_OUT: memory.opted_out.to_string(),
+        DEFAULT_BACKUP_CRD_KEY: stored.crd_uid,
+        OPTED_OUT: stored.opted_out.to_string(),
     });
     context.apply_state(FIELD_MANAGER, data).await
 }
@@ -281,11 +285,11 @@ async fn store_state(context: &Context, memory: &StoredState) -> Result<(), kube
 mod tests {
     use super::*;
 
-    fn seen(kind: Option<&str>, exists: bool, memory: Option<(&str, bool)>) -> ClusterState {
+    fn seen(kind: Option<&str>, exists: bool, stored: Option<(&str, bool)>) -> ClusterState {
         ClusterState {
             crd_uid: kind.map(String::from),
             exists,
-            memory: memory.map(|(crd_uid, opted_out)| StoredState {
+            stored: stored.map(|(crd_uid, opted_out)| StoredState {
                 crd_uid: crd_uid.into(),
                 opted_out,
             }),
@@ -301,7 +305,7 @@ mod tests {
 
     #[test]
     fn creates_once_and_treats_deletion_as_opt_out() {
-        for (seen, decision) in [
+        for (observed, decision) in [
             (seen(None, false, None), Decision::CreateCrd),
             (seen(Some("a"), false, None), Decision::Create),
             (seen(Some("a"), true, None), remember("a", false)),
@@ -318,7 +322,7 @@ mod tests {
                 remember("a", false),
             ),
         ] {
-            assert_eq!(decide(true, &seen), decision, "{seen:?}");
+            assert_eq!(decide(true, &observed), decision, "{observed:?}");
         }
     }
 
@@ -341,9 +345,9 @@ mod tests {
 
     #[test]
     fn does_nothing_with_feature_gate_off() {
-        for memory in [None, Some(("a", false)), Some(("a", true))] {
+        for stored in [None, Some(("a", false)), Some(("a", true))] {
             assert_eq!(
-                decide(false, &seen(Some("a"), false, memory)),
+                decide(false, &seen(Some("a"), false, stored)),
                 Decision::Nothing
             );
         }

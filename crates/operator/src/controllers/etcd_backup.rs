@@ -5,24 +5,24 @@
 //! time. As upstream, the first pending request by name runs and the others are skipped.
 
 use super::etcd_backup_plan::{JobResult, JobView, RequestAction, RequestView, plan_actions};
-use super::on_change;
+use super::reconcile_loop;
 use crate::cache::Cache;
 use crate::context::Context;
-use crate::objects::job::{JobOptions, job};
 use crate::options::ETCD_BACKUP as NAME;
+use crate::workloads::job::{JobOptions, job};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{
     BACKUP_ANNOTATION, Backup, BackupJob, DEFAULT_BACKUP, DEFAULT_RETENTION_NUMBER, EtcdBackup,
     EtcdBackupStatus, NodeMember,
 };
 use cluster_api::validation::validate;
-use cluster_client::names::FIELD_MANAGER;
-use cluster_client::names::{JOB_APP, NODE_ANNOTATION};
-use cluster_client::node_layout::{HostAccess, layout_from_label};
-use cluster_client::pods::problems::pod_problem;
-use cluster_client::pvc::{pvc_exists, pvc_missing_message};
-use cluster_client::status::outcome;
-use cluster_client::status::outcome::{RequestOutcome, current_outcome};
+use cluster_client::host_mounts::{PodHostAccess, layout_from_label};
+use cluster_client::object_names::FIELD_MANAGER;
+use cluster_client::object_names::{JOB_APP, NODE_ANNOTATION};
+use cluster_client::pods::failure_diagnosis::pod_problem;
+use cluster_client::pvc_check::{pvc_exists, pvc_missing_message};
+use cluster_client::status::etcd_backup_outcome;
+use cluster_client::status::etcd_backup_outcome::{EtcdBackupOutcome, current_outcome};
 use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -39,19 +39,19 @@ const MAX_NAME_CHARS: usize = 253;
 
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let act = || reconcile(&context, &cache).boxed();
-    on_change::run(&context, &cache, NAME, act).await;
+    reconcile_loop::run(&context, &cache, NAME, act).await;
 }
 
 async fn reconcile(context: &Context, cache: &Cache) -> Result<(), kube::Error> {
     let mut requests = cache.requests.state();
     requests.retain(|request| request.metadata.deletion_timestamp.is_none());
-    let mut counts: BTreeMap<_, _> = RequestOutcome::ALL
+    let mut counts: BTreeMap<_, _> = EtcdBackupOutcome::ALL
         .into_iter()
         .map(|outcome| (outcome.reason().name(), 0))
         .collect();
     for request in &requests {
         let outcome =
-            current_outcome(request).map_or(RequestOutcome::Pending, |(outcome, _)| outcome);
+            current_outcome(request).map_or(EtcdBackupOutcome::Pending, |(outcome, _)| outcome);
         *counts.entry(outcome.reason().name()).or_default() += 1;
     }
     context.state.update(|state| state.requests = counts);
@@ -168,7 +168,7 @@ fn job_view(job: &Job, group: ApiGroup, pods: &HashMap<String, String>) -> Optio
 
 /// Returns the control-plane nodes, except those known to have no voting member.
 fn nodes_to_back_up(cache: &Cache) -> Vec<String> {
-    let without: BTreeSet<_> = cache
+    let non_voting: BTreeSet<_> = cache
         .node_backups
         .state()
         .iter()
@@ -182,7 +182,7 @@ fn nodes_to_back_up(cache: &Cache) -> Vec<String> {
         .control_plane()
         .into_iter()
         .map(|node| node.name_any())
-        .filter(|name| !without.contains(name))
+        .filter(|name| !non_voting.contains(name))
         .collect();
     nodes.sort();
     nodes
@@ -195,15 +195,15 @@ async fn create_job(
     request: &EtcdBackup,
     node: Option<String>,
 ) -> Result<Option<EtcdBackup>, kube::Error> {
-    let fail = |message| write_outcome(context, request, RequestOutcome::Failed, message, None);
+    let fail = |message| write_outcome(context, request, EtcdBackupOutcome::Failed, message, None);
     let pvc = Some(&request.spec.pvc_name).filter(|name| !name.is_empty());
     // The name is untrusted and becomes part of an API request path.
     if let Some(pvc) = pvc
         && !is_valid_origin(pvc)
     {
-        let short: String = pvc.chars().take(MAX_NAME_CHARS).collect();
+        let truncated: String = pvc.chars().take(MAX_NAME_CHARS).collect();
         let message = format!(
-            "spec.pvcName {short:?} is not a valid PersistentVolumeClaim name: use only \
+            "spec.pvcName {truncated:?} is not a valid PersistentVolumeClaim name: use only \
              lowercase letters, digits, dashes and dots"
         );
         return fail(message).await;
@@ -219,7 +219,7 @@ async fn create_job(
         Ok(found) => found,
         Err(InvalidOrigin(message)) => return fail(message).await,
     };
-    let of = JobOptions {
+    let job_options = JobOptions {
         namespace,
         group: context.cluster.group,
         access: node_access(context, cache, node.as_deref()),
@@ -227,7 +227,7 @@ async fn create_job(
         origin: &origin,
         policy,
     };
-    let job = job(&context.options, request, &of);
+    let job = job(&context.options, request, &job_options);
     let jobs: Api<Job> = Api::namespaced(context.client.clone(), namespace);
     let name = job.name_any();
     let name = name.as_str();
@@ -235,8 +235,8 @@ async fn create_job(
         field_manager: Some(FIELD_MANAGER.into()),
         ..PostParams::default()
     };
-    let made = match context.write(jobs.create(&params, &job)).await {
-        Ok(made) => made,
+    let created = match context.write(jobs.create(&params, &job)).await {
+        Ok(created) => created,
         // Either we created the Job but have not recorded it yet, or it belongs to an earlier
         // request of the same name and is being deleted.
         Err(kube::Error::Api(status)) if status.code == 409 => {
@@ -254,12 +254,12 @@ async fn create_job(
         Err(error) => return Err(error),
     };
     tracing::info!("EtcdBackup/{}: created Job {name}", request.name_any());
-    cache.wait_until_cached(&cache.jobs, &made).await;
+    cache.wait_until_cached(&cache.jobs, &created).await;
     let message = match &node {
         Some(node) => format!("Job {name} is running on node {node}"),
         None => format!("Job {name} is running"),
     };
-    let outcome = RequestOutcome::Pending;
+    let outcome = EtcdBackupOutcome::Pending;
     write_outcome(context, request, outcome, message, Some(name)).await
 }
 
@@ -269,7 +269,7 @@ async fn existing_job(
     jobs: &Api<Job>,
     request: &EtcdBackup,
     name: &str,
-) -> Result<Result<Job, (RequestOutcome, String)>, kube::Error> {
+) -> Result<Result<Job, (EtcdBackupOutcome, String)>, kube::Error> {
     let found = jobs.get_opt(name).await?;
     let owners = found
         .as_ref()
@@ -291,15 +291,15 @@ async fn existing_job(
             "Job {name} already exists and belongs to another EtcdBackup; delete that \
              EtcdBackup, or recreate this one under a different name"
         );
-        return Ok(Err((RequestOutcome::Failed, message)));
+        return Ok(Err((EtcdBackupOutcome::Failed, message)));
     }
     let message =
         format!("waiting for Job {name}, left over from an earlier EtcdBackup, to be deleted");
-    Ok(Err((RequestOutcome::Pending, message)))
+    Ok(Err((EtcdBackupOutcome::Pending, message)))
 }
 
 /// Returns the host access for a Job. A Job without a fixed node uses the cluster's layout.
-fn node_access(context: &Context, cache: &Cache, node: Option<&str>) -> HostAccess {
+fn node_access(context: &Context, cache: &Cache, node: Option<&str>) -> PodHostAccess {
     let labelled = node.and_then(|name| {
         let nodes = cache.nodes.state();
         let node = nodes.iter().find(|node| node.name_any() == name)?;
@@ -323,21 +323,21 @@ fn origin_and_policy(
     let Some(name) = request.annotations().get(BACKUP_ANNOTATION) else {
         return Ok((ON_DEMAND.into(), on_demand));
     };
-    let refused = |why: &str| {
-        let short: String = name.chars().take(MAX_NAME_CHARS).collect();
+    let invalid = |reason: &str| {
+        let truncated: String = name.chars().take(MAX_NAME_CHARS).collect();
         Err(InvalidOrigin(format!(
-            "invalid value {short:?} for annotation {BACKUP_ANNOTATION}: {why}. This \
+            "invalid value {truncated:?} for annotation {BACKUP_ANNOTATION}: {reason}. This \
              annotation is reserved for scheduled backups; remove it"
         )))
     };
     if !is_valid_origin(name) {
-        return refused("not a valid Backup name");
+        return invalid("not a valid Backup name");
     }
     if name == DEFAULT_BACKUP || name == ON_DEMAND {
-        return refused("the name is reserved");
+        return invalid("the name is reserved");
     }
     let Some(backup) = cache.backups.get(&ObjectRef::<Backup>::new(name)) else {
-        return refused("Backup not found");
+        return invalid("Backup not found");
     };
     // Prune nothing if the `Backup` has become invalid.
     let policy = validate(name, &backup.spec).map_or(RetentionLimit::None, |valid| valid.policy);
@@ -348,7 +348,7 @@ fn origin_and_policy(
 async fn write_outcome(
     context: &Context,
     request: &EtcdBackup,
-    outcome: RequestOutcome,
+    outcome: EtcdBackupOutcome,
     message: String,
     job: Option<&str>,
 ) -> Result<Option<EtcdBackup>, kube::Error> {
@@ -365,7 +365,7 @@ async fn write_outcome(
         return Ok(None);
     }
     let status = EtcdBackupStatus {
-        conditions: outcome::conditions_for_outcome(
+        conditions: etcd_backup_outcome::conditions_for_outcome(
             &old.conditions,
             outcome,
             &message,
@@ -398,19 +398,19 @@ async fn write_outcome(
 async fn publish_outcome(
     context: &Context,
     request: &EtcdBackup,
-    outcome: RequestOutcome,
+    outcome: EtcdBackupOutcome,
     message: &str,
 ) {
     let name = request.name_any();
     let object = request.object_ref(&context.cluster.group);
     let reason = outcome.reason();
     match outcome {
-        RequestOutcome::Pending => {}
-        RequestOutcome::Completed => {
+        EtcdBackupOutcome::Pending => {}
+        EtcdBackupOutcome::Completed => {
             tracing::info!("EtcdBackup/{name}: {message}");
             context.events.normal(&object, reason, message).await;
         }
-        RequestOutcome::Failed | RequestOutcome::Skipped => {
+        EtcdBackupOutcome::Failed | EtcdBackupOutcome::Skipped => {
             tracing::warn!("EtcdBackup/{name}: {message}");
             context.events.warning(&object, reason, message).await;
         }

@@ -2,7 +2,7 @@
 //!
 //! Job names are derived from request names, so repeating a step after a crash is harmless.
 
-use cluster_client::status::outcome::RequestOutcome;
+use cluster_client::status::etcd_backup_outcome::EtcdBackupOutcome;
 
 /// Marks the status message of a running Job, which preserves a pod's problem after its deletion.
 const RUNNING_MARKER: &str = " is running";
@@ -15,7 +15,7 @@ pub(crate) struct RequestView {
     /// Restricts the backup to this node.
     pub(crate) node: Option<String>,
     /// `None` if the request has no status yet.
-    pub(crate) outcome: Option<RequestOutcome>,
+    pub(crate) outcome: Option<EtcdBackupOutcome>,
     /// The message of the latest condition.
     pub(crate) last_message: String,
     /// The Job recorded in the request's status.
@@ -47,7 +47,7 @@ pub(crate) enum RequestAction {
     },
     WriteOutcome {
         request: String,
-        outcome: RequestOutcome,
+        outcome: EtcdBackupOutcome,
         message: String,
     },
 }
@@ -58,11 +58,11 @@ pub(crate) fn plan_actions(
     jobs: &[JobView],
     nodes: &[String],
 ) -> Vec<RequestAction> {
-    let mut all = Vec::new();
+    let mut actions = Vec::new();
     let mut current = None;
     let mut waiting = Vec::new();
     for request in requests {
-        if matches!(request.outcome, Some(outcome) if outcome != RequestOutcome::Pending) {
+        if matches!(request.outcome, Some(outcome) if outcome != EtcdBackupOutcome::Pending) {
             continue;
         }
         let mut own: Vec<_> = jobs
@@ -70,36 +70,36 @@ pub(crate) fn plan_actions(
             .filter(|job| job.owner_uid == request.uid)
             .collect();
         // Sort so that the message is deterministic.
-        own.sort_by(|one, other| one.name.cmp(&other.name));
+        own.sort_by(|a, b| a.name.cmp(&b.name));
         if own.is_empty() && request.job.is_none() {
             waiting.push(request);
             continue;
         }
         current.get_or_insert(&request.name);
-        all.push(if own.is_empty() {
+        actions.push(if own.is_empty() {
             let job = request.job.as_deref().unwrap_or_default();
             let message = format!("Job {job} was deleted");
-            write_outcome(request, RequestOutcome::Failed, message)
+            write_outcome(request, EtcdBackupOutcome::Failed, message)
         } else {
             next_action(request, &own, &target_nodes(request, nodes))
         });
     }
-    waiting.sort_by(|one, other| one.name.cmp(&other.name));
+    waiting.sort_by(|a, b| a.name.cmp(&b.name));
     if let Some(running) = current {
         let message = format!(
             "waiting for EtcdBackup {running} to finish: only one EtcdBackup can run at a time"
         );
         let pending = waiting
             .into_iter()
-            .map(|request| write_outcome(request, RequestOutcome::Pending, message.clone()));
-        all.extend(pending);
-        return all;
+            .map(|request| write_outcome(request, EtcdBackupOutcome::Pending, message.clone()));
+        actions.extend(pending);
+        return actions;
     }
     let Some((first, others)) = waiting.split_first() else {
-        return all;
+        return actions;
     };
-    all.push(match (&first.pvc, target_nodes(first, nodes).first()) {
-        (None, None) => write_outcome(first, RequestOutcome::Failed, no_node_message(first)),
+    actions.push(match (&first.pvc, target_nodes(first, nodes).first()) {
+        (None, None) => write_outcome(first, EtcdBackupOutcome::Failed, no_node_message(first)),
         (None, Some(node)) => RequestAction::CreateJob {
             request: first.name.clone(),
             node: Some(node.clone()),
@@ -114,15 +114,19 @@ pub(crate) fn plan_actions(
          time; try again when it has finished",
         first.name
     );
-    all.extend(
+    actions.extend(
         others
             .iter()
-            .map(|request| write_outcome(request, RequestOutcome::Skipped, message.clone())),
+            .map(|request| write_outcome(request, EtcdBackupOutcome::Skipped, message.clone())),
     );
-    all
+    actions
 }
 
-fn write_outcome(request: &RequestView, outcome: RequestOutcome, message: String) -> RequestAction {
+fn write_outcome(
+    request: &RequestView,
+    outcome: EtcdBackupOutcome,
+    message: String,
+) -> RequestAction {
     RequestAction::WriteOutcome {
         request: request.name.clone(),
         outcome,
@@ -131,8 +135,8 @@ fn write_outcome(request: &RequestView, outcome: RequestOutcome, message: String
 }
 
 fn target_nodes(request: &RequestView, nodes: &[String]) -> Vec<String> {
-    let is_for = |node: &&String| request.node.as_ref().is_none_or(|only| only == *node);
-    nodes.iter().filter(is_for).cloned().collect()
+    let is_target = |node: &&String| request.node.as_ref().is_none_or(|only| only == *node);
+    nodes.iter().filter(is_target).cloned().collect()
 }
 
 fn no_node_message(request: &RequestView) -> String {
@@ -155,7 +159,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
         Some(node) => format!(" on node {node}"),
         None => String::new(),
     };
-    let place = |job: &JobView| format!("Job {}{}", job.name, on_node(job));
+    let describe = |job: &JobView| format!("Job {}{}", job.name, on_node(job));
     let done = jobs
         .iter()
         .filter(|job| job.end == Some(JobResult::Complete))
@@ -163,18 +167,18 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
     let running = jobs.iter().find(|job| job.end.is_none());
     if let Some(job) = running {
         let pod = job.pod_problem.iter().map(|pod| format!(": {pod}"));
-        let so_far = if request.pvc.is_none() {
+        let progress = if request.pvc.is_none() {
             format!("{done}/{} nodes completed; ", nodes.len().max(jobs.len()))
         } else {
             String::new()
         };
         let message = format!(
-            "{so_far}Job {}{RUNNING_MARKER}{}{}",
+            "{progress}Job {}{RUNNING_MARKER}{}{}",
             job.name,
             on_node(job),
             pod.collect::<String>()
         );
-        return write_outcome(request, RequestOutcome::Pending, message);
+        return write_outcome(request, EtcdBackupOutcome::Pending, message);
     }
     if request.pvc.is_none()
         && let Some(node) = nodes
@@ -189,19 +193,22 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
     let failed: Vec<_> = jobs
         .iter()
         .filter_map(|job| match &job.end {
-            Some(JobResult::Failed(why)) => Some(format!(
+            Some(JobResult::Failed(reason)) => Some(format!(
                 "{}: {}",
-                place(job),
+                describe(job),
                 // The pod's problem is more specific, but a Job past its deadline has no pod left.
-                job.pod_problem.as_ref().unwrap_or(why)
+                job.pod_problem.as_ref().unwrap_or(reason)
             )),
             _ => None,
         })
         .collect();
     if failed.is_empty() {
-        let places: Vec<_> = jobs.iter().map(|job| place(job)).collect();
-        let message = format!("backup completed and verified ({})", places.join(", "));
-        return write_outcome(request, RequestOutcome::Completed, message);
+        let descriptions: Vec<_> = jobs.iter().map(|job| describe(job)).collect();
+        let message = format!(
+            "backup completed and verified ({})",
+            descriptions.join(", ")
+        );
+        return write_outcome(request, EtcdBackupOutcome::Completed, message);
     }
     let mut message = if request.pvc.is_none() {
         format!("backup failed on {}/{} nodes. ", failed.len(), jobs.len())
@@ -217,7 +224,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
     if had_problem && jobs.iter().all(|job| job.pod_problem.is_none()) {
         message += &format!(" (previous status: {})", request.last_message);
     }
-    write_outcome(request, RequestOutcome::Failed, message)
+    write_outcome(request, EtcdBackupOutcome::Failed, message)
 }
 
 #[cfg(test)]
@@ -274,9 +281,9 @@ mod tests {
 
     #[test]
     fn first_request_by_name_runs_and_others_are_skipped() {
-        let all = [with_pvc("c"), with_pvc("a"), with_pvc("b")];
+        let requests = [with_pvc("c"), with_pvc("a"), with_pvc("b")];
         assert_eq!(
-            planned_actions(&all, &[], &["n1"]),
+            planned_actions(&requests, &[], &["n1"]),
             ["a make ", "b Skipped", "c Skipped"]
         );
     }
@@ -315,7 +322,7 @@ mod tests {
         else {
             panic!("the outcome is written");
         };
-        assert_eq!(*outcome, RequestOutcome::Failed);
+        assert_eq!(*outcome, EtcdBackupOutcome::Failed);
         assert!(
             message.starts_with("backup failed on 1/3 nodes"),
             "{message}"
@@ -344,7 +351,7 @@ mod tests {
         };
         let first = message(&request("a"), waits);
         let pending = RequestView {
-            outcome: Some(RequestOutcome::Pending),
+            outcome: Some(EtcdBackupOutcome::Pending),
             last_message: first,
             ..request("a")
         };
@@ -378,12 +385,12 @@ mod tests {
     #[test]
     fn outcome_is_final_and_deleted_job_fails_request() {
         let over = RequestView {
-            outcome: Some(RequestOutcome::Completed),
+            outcome: Some(EtcdBackupOutcome::Completed),
             ..request("a")
         };
         assert_eq!(planned_actions(&[over], &[], &["n1"]), Vec::<String>::new());
         let lost = RequestView {
-            outcome: Some(RequestOutcome::Pending),
+            outcome: Some(EtcdBackupOutcome::Pending),
             job: Some("a-n1".into()),
             ..request("a")
         };

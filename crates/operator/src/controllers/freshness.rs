@@ -3,30 +3,30 @@
 //! `Backup/default` is evaluated per control-plane node, and any other `Backup` by its
 //! `EtcdBackup`s. The `Degraded` condition names the stale node and the reason.
 
-use super::backup_progress::{BackupMark, BackupProgress};
+use super::latest_backup_tracker::{BackupMark, BackupProgress};
 use crate::cache::Cache;
 use crate::context::{Context, ExtraStatusFields};
+use crate::metrics_state::NodeMetricsState;
 use crate::options::FRESHNESS as NAME;
-use crate::state::EvaluatedNode;
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::{ConditionType, StatusReason};
 use cluster_api::freshness::{
-    FreshnessSummary, NodeFreshness, NodeObservation, evaluate_node, summarize_nodes,
+    FreshnessSummary, NodeFreshness, NodeFreshnessInput, evaluate_node, summarize_nodes,
     with_tiered_retention_note,
 };
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, DEFAULT_BACKUP, EtcdBackup, NodeBackup};
-use cluster_api::validation::{ValidBackup, validate};
+use cluster_api::validation::{ValidatedBackupSpec, validate};
 use cluster_client::api_error_message;
 use cluster_client::cluster_info::feature_gate_disabled_message;
 use cluster_client::error::ignore_not_found;
 use cluster_client::lenient_decode;
-use cluster_client::lenient_decode::Lenient;
-use cluster_client::node_backups::{
+use cluster_client::lenient_decode::MaybeParsed;
+use cluster_client::node_backup_times::{
     creation_time, estimate_newest_seen_at, last_server_write_time,
 };
-use cluster_client::pods::problems::server_problem;
+use cluster_client::pods::failure_diagnosis::server_problem;
 use cluster_client::status::conditions::ConditionUpdate;
-use cluster_client::status::outcome::{RequestOutcome, current_outcome};
+use cluster_client::status::etcd_backup_outcome::{EtcdBackupOutcome, current_outcome};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
@@ -63,13 +63,13 @@ struct EvaluationState {
     /// Time of the first evaluation.
     started: Option<Timestamp>,
     /// Backup progress by node.
-    advanced: HashMap<String, BackupProgress>,
+    progress: HashMap<String, BackupProgress>,
     /// When each node was first seen as a control-plane node.
     joined: HashMap<String, Timestamp>,
     /// The generation of each `Backup` and when it was first seen.
     generations: HashMap<String, (i64, Option<Timestamp>)>,
     /// The last valid spec of `Backup/default`.
-    valid: Option<ValidBackup>,
+    valid: Option<ValidatedBackupSpec>,
     /// Whether the first evaluation is complete.
     evaluated: bool,
 }
@@ -77,12 +77,12 @@ struct EvaluationState {
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     cache.ready().await;
     let mut changes = cache.changes();
-    let mut memory = EvaluationState::default();
+    let mut tracker = EvaluationState::default();
     loop {
         tokio::time::sleep(DEBOUNCE).await;
         changes.mark_unchanged();
-        let again = match evaluate(&context, &cache, &mut memory).await {
-            Ok(look_again_at) => look_again_at
+        let delay = match evaluate(&context, &cache, &mut tracker).await {
+            Ok(recheck_at) => recheck_at
                 .and_then(|at| Duration::try_from(at.duration_since(Timestamp::now())).ok())
                 .map_or(EVALUATION_INTERVAL, |wait| wait + DEBOUNCE)
                 .min(EVALUATION_INTERVAL),
@@ -92,7 +92,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
                 RETRY_DELAY
             }
         };
-        if let Ok(Err(_)) = tokio::time::timeout(again, changes.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(delay, changes.changed()).await {
             return;
         }
     }
@@ -102,11 +102,11 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
 async fn evaluate(
     context: &Context,
     cache: &Cache,
-    memory: &mut EvaluationState,
+    tracker: &mut EvaluationState,
 ) -> Result<Option<Timestamp>, kube::Error> {
     let now = Timestamp::now();
-    memory.started.get_or_insert(now);
-    let mut again = evaluate_nodes(context, cache, memory, now).await?;
+    tracker.started.get_or_insert(now);
+    let mut next_at = evaluate_nodes(context, cache, tracker, now).await?;
     let mut by_backup: HashMap<String, Vec<Arc<EtcdBackup>>> = HashMap::new();
     for request in cache.requests.state() {
         if let Some(name) = request.annotations().get(BACKUP_ANNOTATION) {
@@ -123,27 +123,27 @@ async fn evaluate(
         let Ok(valid) = validate(&name, &backup.spec) else {
             continue;
         };
-        let since = memory.spec_since(backup, now);
+        let since = tracker.spec_since(backup, now);
         let requests = by_backup.remove(&name).unwrap_or_default();
-        let judged = evaluate_requests(&valid, since, &requests, now);
-        again = again.into_iter().chain(judged.look_again_at).min();
-        write_condition(context, backup, &judged).await?;
+        let summary = evaluate_requests(&valid, since, &requests, now);
+        next_at = next_at.into_iter().chain(summary.recheck_at).min();
+        write_condition(context, backup, &summary).await?;
     }
-    memory.evaluated = true;
+    tracker.evaluated = true;
     context.state.update(|state| state.evaluated_at = Some(now));
-    let is_there = |name: &String| backups.iter().any(|backup| backup.name_any() == *name);
-    memory.generations.retain(|name, _| is_there(name));
+    let exists = |name: &String| backups.iter().any(|backup| backup.name_any() == *name);
+    tracker.generations.retain(|name, _| exists(name));
     context.state.update(|state| {
-        state.backups.retain(|name, _| is_there(name));
+        state.backups.retain(|name, _| exists(name));
     });
-    let left = delete_old_node_backups(context, cache, now).await?;
-    Ok(again.into_iter().chain(left).min())
+    let next_expiry = delete_old_node_backups(context, cache, now).await?;
+    Ok(next_at.into_iter().chain(next_expiry).min())
 }
 
 async fn evaluate_nodes(
     context: &Context,
     cache: &Cache,
-    memory: &mut EvaluationState,
+    tracker: &mut EvaluationState,
     now: Timestamp,
 ) -> Result<Option<Timestamp>, kube::Error> {
     let backups = cache.backups.state();
@@ -161,19 +161,19 @@ async fn evaluate_nodes(
             degraded: true,
             reason: StatusReason::FeatureGateOff,
             message: feature_gate_disabled_message(),
-            look_again_at: None,
+            recheck_at: None,
         };
         write_condition(context, default, &off).await?;
         return Ok(None);
     }
     if let Ok(valid) = validate(DEFAULT_BACKUP, &default.spec) {
-        memory.valid = Some(valid);
+        tracker.valid = Some(valid);
     }
-    let since = memory.spec_since(default, now);
-    let valid = memory
+    let since = tracker.spec_since(default, now);
+    let valid = tracker
         .valid
         .clone()
-        .unwrap_or_else(ValidBackup::for_default_backup);
+        .unwrap_or_else(ValidatedBackupSpec::for_default_backup);
     let (Ok(schedule), Ok(zone)) = (
         Schedule::parse(&valid.schedule),
         TimeZone::get(&valid.time_zone),
@@ -194,21 +194,21 @@ async fn evaluate_nodes(
     let mut verdicts = Vec::new();
     let mut states = BTreeMap::new();
     for (node, name) in nodes.iter().zip(&names) {
-        let joined = memory.needs_backups_since(node, now);
+        let joined = tracker.needs_backups_since(node, now);
         let report = reports.get(name);
-        let advanced_at = report.and_then(|report| memory.newest_seen_at(report, now));
-        let view = NodeObservation {
+        let advanced_at = report.and_then(|report| tracker.newest_seen_at(report, now));
+        let observation = NodeFreshnessInput {
             name,
             covered_since: joined.max(since),
             reported: report.and_then(|report| report.status.as_ref()),
             advanced_at,
             pod_problem: server_problem(name, &pods, None).filter(|_| has_pods),
         };
-        let verdict = evaluate_with_readiness(context, view, |view| {
-            evaluate_node(&schedule, &zone, view, now)
+        let verdict = evaluate_with_readiness(context, observation, |observation| {
+            evaluate_node(&schedule, &zone, observation, now)
         })
         .await?;
-        let state = EvaluatedNode {
+        let state = NodeMetricsState {
             applicable: !matches!(verdict, NodeFreshness::NotApplicable(_)),
             fresh: matches!(verdict, NodeFreshness::Fresh { .. }),
             advanced_at,
@@ -216,9 +216,9 @@ async fn evaluate_nodes(
         states.insert(name.clone(), state);
         verdicts.push((name.as_str(), verdict));
     }
-    memory.joined.retain(|name, _| names.contains(name));
+    tracker.joined.retain(|name, _| names.contains(name));
     // Keep this while the node exists, so that a recreated `NodeBackup` does not count as progress.
-    memory.advanced.retain(|name, _| names.contains(name));
+    tracker.progress.retain(|name, _| names.contains(name));
     context.state.update(|state| state.nodes = states);
     let off: Vec<_> = names
         .iter()
@@ -230,35 +230,35 @@ async fn evaluate_nodes(
             ))
         })
         .collect();
-    let mut judged = with_tiered_retention_note(summarize_nodes(&verdicts), &off);
-    if judged.degraded {
+    let mut summary = with_tiered_retention_note(summarize_nodes(&verdicts), &off);
+    if summary.degraded {
         let soon = now.checked_add(STALE_EVALUATION_INTERVAL).ok();
-        judged.look_again_at = judged.look_again_at.into_iter().chain(soon).min();
+        summary.recheck_at = summary.recheck_at.into_iter().chain(soon).min();
     }
-    let known_from = memory
+    let grace_end = tracker
         .started
         .and_then(|at| at.checked_add(STARTUP_GRACE_PERIOD).ok());
-    if let Some(known_from) = known_from.filter(|from| judged.degraded && *from > now) {
+    if let Some(grace_end) = grace_end.filter(|from| summary.degraded && *from > now) {
         // Leave the condition unchanged until the nodes have had time to report.
-        judged.look_again_at = Some(known_from);
-        return Ok(judged.look_again_at);
+        summary.recheck_at = Some(grace_end);
+        return Ok(summary.recheck_at);
     }
-    write_condition(context, default, &judged).await?;
-    Ok(judged.look_again_at)
+    write_condition(context, default, &summary).await?;
+    Ok(summary.recheck_at)
 }
 
 /// Evaluates a node. If its backups are stale, checks whether node readiness is the cause.
 async fn evaluate_with_readiness(
     context: &Context,
-    mut view: NodeObservation<'_>,
-    judge: impl Fn(&NodeObservation<'_>) -> NodeFreshness,
+    mut observation: NodeFreshnessInput<'_>,
+    evaluate: impl Fn(&NodeFreshnessInput<'_>) -> NodeFreshness,
 ) -> Result<NodeFreshness, kube::Error> {
-    let verdict = judge(&view);
+    let verdict = evaluate(&observation);
     if matches!(verdict, NodeFreshness::Stale(_))
-        && let Some(problem) = node_problem(context, view.name).await?
+        && let Some(problem) = node_problem(context, observation.name).await?
     {
-        view.pod_problem = Some(problem);
-        return Ok(judge(&view));
+        observation.pod_problem = Some(problem);
+        return Ok(evaluate(&observation));
     }
     Ok(verdict)
 }
@@ -294,24 +294,24 @@ impl EvaluationState {
         let newest = status.last_verified.as_ref()?;
         let name = report.name_any();
         let mark = BackupMark::from_entry(newest);
-        if let Some(known) = self.advanced.get_mut(&name) {
+        if let Some(known) = self.progress.get_mut(&name) {
             known.update(mark, now);
             return Some(known.at);
         }
         let at = estimate_newest_seen_at(report, now)?;
-        let advance = BackupProgress {
+        let progress = BackupProgress {
             highest: mark,
-            shown: mark,
+            latest: mark,
             at,
         };
-        self.advanced.insert(name, advance);
+        self.progress.insert(name, progress);
         Some(at)
     }
 }
 
 /// Returns a message if the node is not ready.
 async fn node_problem(context: &Context, name: &str) -> Result<Option<String>, kube::Error> {
-    let nodes: Api<Lenient<Node>> = Api::all(context.client.clone());
+    let nodes: Api<MaybeParsed<Node>> = Api::all(context.client.clone());
     let node = lenient_decode::get(&nodes, name).await?;
     let conditions = node.and_then(|node| node.status?.conditions);
     let ready = conditions
@@ -327,22 +327,25 @@ async fn node_problem(context: &Context, name: &str) -> Result<Option<String>, k
 }
 
 fn evaluate_requests(
-    valid: &ValidBackup,
+    valid: &ValidatedBackupSpec,
     since: Timestamp,
     requests: &[Arc<EtcdBackup>],
     now: Timestamp,
 ) -> FreshnessSummary {
-    let ended = requests.iter().filter_map(|request| {
+    let finished = requests.iter().filter_map(|request| {
         let (outcome, condition) = current_outcome(request)?;
         let at = condition.last_transition_time.0;
-        matches!(outcome, RequestOutcome::Completed | RequestOutcome::Failed)
-            .then(|| (at, outcome, request.name_any(), condition.message))
+        matches!(
+            outcome,
+            EtcdBackupOutcome::Completed | EtcdBackupOutcome::Failed
+        )
+        .then(|| (at, outcome, request.name_any(), condition.message))
     });
-    let ended: Vec<_> = ended.collect();
-    let newest = ended.iter().max_by_key(|(at, ..)| *at);
-    let completed = ended
+    let finished: Vec<_> = finished.collect();
+    let newest = finished.iter().max_by_key(|(at, ..)| *at);
+    let completed = finished
         .iter()
-        .filter(|(_, outcome, ..)| *outcome == RequestOutcome::Completed)
+        .filter(|(_, outcome, ..)| *outcome == EtcdBackupOutcome::Completed)
         .map(|(at, ..)| *at)
         .max();
     let freshness = match (
@@ -357,14 +360,14 @@ fn evaluate_requests(
         Freshness::Fresh { until } | Freshness::Pending { until } => until,
         Freshness::Stale { .. } => None,
     };
-    let judged = |degraded, reason, message| FreshnessSummary {
+    let summary = |degraded, reason, message| FreshnessSummary {
         degraded,
         reason,
         message,
-        look_again_at: until.filter(|_| !degraded),
+        recheck_at: until.filter(|_| !degraded),
     };
-    if let Some((_, RequestOutcome::Failed, name, message)) = newest {
-        return judged(
+    if let Some((_, EtcdBackupOutcome::Failed, name, message)) = newest {
+        return summary(
             true,
             StatusReason::LastBackupFailed,
             format!("EtcdBackup {name}: {message}"),
@@ -378,28 +381,28 @@ fn evaluate_requests(
             "at least two scheduled backups have been missed ({last}); check the CronJob's Jobs \
              and pods"
         );
-        return judged(true, StatusReason::BackupsStale, message);
+        return summary(true, StatusReason::BackupsStale, message);
     }
     let (reason, message) = match completed {
         Some(_) => (StatusReason::AsExpected, "backups are up to date"),
         None => (StatusReason::BackupPending, "the first backup is pending"),
     };
-    judged(false, reason, message.into())
+    summary(false, reason, message.into())
 }
 
 async fn write_condition(
     context: &Context,
     backup: &Backup,
-    judged: &FreshnessSummary,
+    summary: &FreshnessSummary,
 ) -> Result<(), kube::Error> {
     let update = ConditionUpdate {
         type_: CONDITION,
-        is_true: judged.degraded,
-        reason: judged.reason,
-        message: judged.message.clone(),
+        is_true: summary.degraded,
+        reason: summary.reason,
+        message: summary.message.clone(),
     };
     context.state.update(|state| {
-        state.backups.entry(backup.name_any()).or_default().fresh = Some(!judged.degraded);
+        state.backups.entry(backup.name_any()).or_default().fresh = Some(!summary.degraded);
     });
     let now = Timestamp::now();
     let status = backup.status.as_ref();
@@ -407,12 +410,12 @@ async fn write_condition(
     let is_renewed =
         evaluated_at.is_some_and(|at| now.duration_since(at).abs() < STATUS_REFRESH_INTERVAL);
     let evaluated_at = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let others = ExtraStatusFields {
+    let extra = ExtraStatusFields {
         have_changed: !is_renewed,
         values: Map::from_iter([("lastEvaluated".into(), evaluated_at.into())]),
     };
     context
-        .write_condition(backup, MANAGER, &update, others)
+        .write_condition(backup, MANAGER, &update, extra)
         .await
 }
 
@@ -432,20 +435,20 @@ async fn delete_old_node_backups(
         }
         let written =
             last_server_write_time(&report).unwrap_or_else(|| creation_time(&report.metadata));
-        let Ok(goes_at) = written.checked_add(REMOVED_NODE_RETENTION) else {
+        let Ok(expires_at) = written.checked_add(REMOVED_NODE_RETENTION) else {
             continue;
         };
-        if goes_at > now {
-            next = next.into_iter().chain([goes_at]).min();
+        if expires_at > now {
+            next = next.into_iter().chain([expires_at]).min();
             continue;
         }
         tracing::info!(
             "deleting NodeBackup/{name}: its node no longer exists, and the last status update \
              was more than a day ago"
         );
-        let all: Api<NodeBackup> = Api::all(context.client.clone());
+        let api: Api<NodeBackup> = Api::all(context.client.clone());
         let params = DeleteParams::default();
-        ignore_not_found(context.write(all.delete(&name, &params)).await)?;
+        ignore_not_found(context.write(api.delete(&name, &params)).await)?;
     }
     Ok(next)
 }

@@ -5,11 +5,11 @@
 
 use crate::cache::Cache;
 use crate::context::{Context, ExtraStatusFields};
-use crate::objects::cron_job::{cron_job, cron_job_name};
-use crate::objects::daemon_set::{daemon_set, daemon_set_name};
 use crate::options::PERIODIC_BACKUP as NAME;
+use crate::workloads::cron_job::{cron_job, cron_job_name};
+use crate::workloads::daemon_set::{daemon_set, daemon_set_name};
 use cluster_api::annotations::placement::{
-    BackupPlacement, SERVERS, STORAGE, STORAGE_CLASS, ServerDeployment, VOLUME_SIZE,
+    PlacementAnnotations, SERVERS, STORAGE, STORAGE_CLASS, ServerDeploymentMode, VOLUME_SIZE,
 };
 use cluster_api::annotations::tiered_retention::{
     KEEP_DAILY, KEEP_HOURLY, parse_tiered_retention, tiered_retention_from_flags,
@@ -19,13 +19,13 @@ use cluster_api::annotations::{
 };
 use cluster_api::conditions::{ConditionType, StatusReason};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
-use cluster_api::validation::{ValidBackup, validate};
+use cluster_api::validation::{ValidatedBackupSpec, validate};
 use cluster_client::api_error_message;
 use cluster_client::cluster_info::feature_gate_disabled_message;
 use cluster_client::error::ignore_not_found;
-use cluster_client::names::{FIELD_MANAGER, SERVER_DAEMON_SET};
-use cluster_client::node_layout::layout_from_label;
-use cluster_client::pvc::{pvc_exists, pvc_missing_message};
+use cluster_client::host_mounts::layout_from_label;
+use cluster_client::object_names::{FIELD_MANAGER, SERVER_DAEMON_SET};
+use cluster_client::pvc_check::{pvc_exists, pvc_missing_message};
 use cluster_client::status::conditions::ConditionUpdate;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -33,8 +33,8 @@ use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DeleteParams, ObjectMeta};
 use kube::{Resource, ResourceExt};
-use platform::NodeLayout;
-use policy::retention::tiers::TieredRetention;
+use platform::NodeFileLayout;
+use policy::retention::tiers::TieredRetentionSettings;
 use policy::schedule::cron::Schedule;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,17 +51,17 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     cache.configuration_ready().await;
     let mut changes = cache.changes();
     let mut applied = None;
-    let mut again_at: Option<Instant> = None;
+    let mut requeue_at: Option<Instant> = None;
     loop {
         tokio::time::sleep(DEBOUNCE).await;
         changes.mark_unchanged();
         let inputs = inputs(&cache);
-        if applied.as_ref() != Some(&inputs) || again_at.is_some_and(|at| at <= Instant::now()) {
-            let again = reconcile_all(&context, &cache).await;
-            again_at = again.map(|delay| Instant::now() + delay);
+        if applied.as_ref() != Some(&inputs) || requeue_at.is_some_and(|at| at <= Instant::now()) {
+            let requeue_after = reconcile_all(&context, &cache).await;
+            requeue_at = requeue_after.map(|delay| Instant::now() + delay);
             applied = Some(inputs);
         }
-        let changed = match again_at {
+        let changed = match requeue_at {
             Some(at) => tokio::time::timeout_at(at, changes.changed()).await,
             None => Ok(changes.changed().await),
         };
@@ -116,7 +116,7 @@ fn inputs(cache: &Cache) -> BTreeSet<String> {
 }
 
 /// Returns the layouts named by node labels.
-fn labeled_layouts(cache: &Cache) -> BTreeSet<NodeLayout> {
+fn labeled_layouts(cache: &Cache) -> BTreeSet<NodeFileLayout> {
     let nodes = cache.nodes.state();
     nodes
         .iter()
@@ -126,7 +126,7 @@ fn labeled_layouts(cache: &Cache) -> BTreeSet<NodeLayout> {
 
 /// Reconciles every `Backup`, continuing past errors, and returns the delay until the next pass.
 async fn reconcile_all(context: &Context, cache: &Cache) -> Option<Duration> {
-    let mut again: Option<Duration> = None;
+    let mut requeue_after: Option<Duration> = None;
     for backup in cache.backups.state() {
         if backup.metadata.deletion_timestamp.is_some() {
             continue;
@@ -142,9 +142,9 @@ async fn reconcile_all(context: &Context, cache: &Cache) -> Option<Duration> {
                 context.state.count_error(NAME);
                 Some(RETRY_DELAY)
             });
-        again = again.into_iter().chain(delay).min();
+        requeue_after = requeue_after.into_iter().chain(delay).min();
     }
-    again
+    requeue_after
 }
 
 async fn reconcile(
@@ -169,42 +169,42 @@ async fn reconcile(
     context
         .state
         .update(|state| state.backups.entry(name).or_default().reconciled = reconciled);
-    Ok(update.again)
+    Ok(update.requeue_after)
 }
 
 async fn apply_objects(
     context: &Context,
     cache: &Cache,
     backup: &Backup,
-    valid: &ValidBackup,
+    valid: &ValidatedBackupSpec,
 ) -> Result<StatusUpdate, kube::Error> {
     let name = backup.name_any();
     let owner = backup.controller_owner_ref(&context.cluster.group);
     let applied = if name == DEFAULT_BACKUP {
         let annotations = backup.annotations();
-        let (placement, wanted) = (
-            BackupPlacement::from_annotations(annotations),
+        let (placement, requested) = (
+            PlacementAnnotations::from_annotations(annotations),
             parse_tiered_retention(annotations),
         );
-        let history = wanted
+        let tiers = requested
             .clone()
             .unwrap_or_else(|_| current_tiered_retention(cache));
         let has_sidecars = placement
             .as_ref()
-            .is_ok_and(|placement| placement.servers == ServerDeployment::Sidecar);
+            .is_ok_and(|placement| placement.servers == ServerDeploymentMode::Sidecar);
         if has_sidecars {
             delete_servers(context, cache).await?;
         }
         if let Some(problem) = placement
             .err()
-            .or(wanted.err())
+            .or(requested.err())
             .or(excluded_key_prefixes(annotations).err())
             .or(parse_defrag_window(annotations).err())
             .or(parse_source_annotation(annotations).err())
         {
             // Keep the servers running with their current or default settings.
             if !has_sidecars {
-                apply_servers(context, cache, valid, history, owner.as_ref()).await?;
+                apply_servers(context, cache, valid, tiers, owner.as_ref()).await?;
             }
             let message = problem.to_string();
             return Ok(StatusUpdate::degraded(StatusReason::Invalid, message));
@@ -214,7 +214,7 @@ async fn apply_objects(
                 "backup servers are configured to run as sidecars in the etcd static pods";
             return Ok(StatusUpdate::ready(valid, message.into()));
         }
-        apply_servers(context, cache, valid, history, owner.as_ref())
+        apply_servers(context, cache, valid, tiers, owner.as_ref())
             .await
             .map(|()| format!("DaemonSet {SERVER_DAEMON_SET} is up to date"))
     } else if let Some(problem) = &context.cluster.api_problems.etcd_backup {
@@ -247,7 +247,7 @@ async fn apply_objects(
         Ok(message) => Ok(StatusUpdate::ready(valid, message)),
         // A rejection, such as by an admission policy, lasts until an administrator intervenes.
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 422) => Ok(StatusUpdate {
-            again: Some(REJECTED_RETRY_DELAY),
+            requeue_after: Some(REJECTED_RETRY_DELAY),
             ..StatusUpdate::degraded(StatusReason::Refused, status.message)
         }),
         Err(error) => Err(error),
@@ -255,12 +255,12 @@ async fn apply_objects(
 }
 
 /// Returns the tiered retention that the backup servers are currently configured with.
-fn current_tiered_retention(cache: &Cache) -> TieredRetention {
+fn current_tiered_retention(cache: &Cache) -> TieredRetentionSettings {
     let sets = cache.daemon_sets.state();
     let set = sets.iter().find(|set| set.name_any() == SERVER_DAEMON_SET);
     let pod = set.and_then(|set| set.spec.as_ref()?.template.spec.as_ref());
     let args = pod.and_then(|pod| pod.containers.first()?.args.as_ref());
-    args.map_or(TieredRetention::DEFAULT, |args| {
+    args.map_or(TieredRetentionSettings::DEFAULT, |args| {
         tiered_retention_from_flags(args)
     })
 }
@@ -284,8 +284,8 @@ async fn delete_daemon_set(context: &Context, name: &str) -> Result<(), kube::Er
 async fn apply_servers(
     context: &Context,
     cache: &Cache,
-    valid: &ValidBackup,
-    history: TieredRetention,
+    valid: &ValidatedBackupSpec,
+    tiers: TieredRetentionSettings,
     owner: Option<&OwnerReference>,
 ) -> Result<(), kube::Error> {
     let set = |label| {
@@ -294,14 +294,14 @@ async fn apply_servers(
             context.access(cache, label),
             &context.options,
             valid,
-            history,
+            tiers,
             owner,
         )
     };
     context.apply(&set(None)).await?;
     let labelled = labeled_layouts(cache);
     let existing: Vec<_> = cache.daemon_sets.state();
-    for layout in NodeLayout::all() {
+    for layout in NodeFileLayout::all() {
         let name = daemon_set_name(Some(layout));
         if labelled.contains(&layout) {
             context.apply(&set(Some(layout))).await?;
@@ -316,7 +316,7 @@ struct StatusUpdate {
     condition: ConditionUpdate,
     next_run: Option<Timestamp>,
     /// When to reconcile again.
-    again: Option<Duration>,
+    requeue_after: Option<Duration>,
 }
 
 impl StatusUpdate {
@@ -329,17 +329,18 @@ impl StatusUpdate {
                 message,
             },
             next_run: None,
-            again: None,
+            requeue_after: None,
         }
     }
 
-    fn ready(valid: &ValidBackup, message: String) -> Self {
+    fn ready(valid: &ValidatedBackupSpec, message: String) -> Self {
         let now = Timestamp::now();
         let zone = TimeZone::get(&valid.time_zone).unwrap_or(TimeZone::UTC);
         let schedule = Schedule::parse(&valid.schedule).ok();
         let next_run = schedule.and_then(|schedule| schedule.next_after(now, &zone));
         // One second is added below, so that `next_run` has passed by then.
-        let again = next_run.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
+        let requeue_after =
+            next_run.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
         StatusUpdate {
             condition: ConditionUpdate {
                 type_: CONDITION,
@@ -348,7 +349,7 @@ impl StatusUpdate {
                 message,
             },
             next_run,
-            again: again.map(|delay| delay + Duration::from_secs(1)),
+            requeue_after: requeue_after.map(|delay| delay + Duration::from_secs(1)),
         }
     }
 }
@@ -360,11 +361,11 @@ async fn write_status(
 ) -> Result<(), kube::Error> {
     let next_run = update.next_run.map(|next| next.to_string());
     let before = backup.status.as_ref();
-    let others = ExtraStatusFields {
+    let extra = ExtraStatusFields {
         have_changed: before.and_then(|status| status.next_run.as_ref()) != next_run.as_ref(),
         values: [("nextRun".into(), next_run.into())].into_iter().collect(),
     };
     context
-        .write_condition(backup, FIELD_MANAGER, &update.condition, others)
+        .write_condition(backup, FIELD_MANAGER, &update.condition, extra)
         .await
 }

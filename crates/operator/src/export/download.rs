@@ -7,10 +7,10 @@
 
 use super::error::{ExportError, ExportEvent};
 use super::volume_pod::VolumePod;
-use cluster_client::names::VOLUME_MOUNT;
+use cluster_client::object_names::VOLUME_MOUNT;
 use cluster_client::pods::exec;
-use cluster_client::pods::exec::{ANSWER_WITHIN, BackupOnNode, CHUNK_BYTES, Ending};
-use cluster_client::pods::servers;
+use cluster_client::pods::exec::{BackupOnNode, CHUNK_BYTES, ExitStatusFuture, RESPONSE_TIMEOUT};
+use cluster_client::pods::server_lookup;
 use disk::progress::SharedMonitor;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::Client;
@@ -55,12 +55,12 @@ impl ExpectedBackup {
         on_volume: bool,
     ) -> Result<ExpectedBackup, ExportError> {
         let (node, name) = (&backup.node, backup.name.as_deref());
-        let asking = servers::node_backup(client, node);
-        let found = tokio::time::timeout(ANSWER_WITHIN, asking)
+        let lookup = server_lookup::node_backup(client, node);
+        let report = tokio::time::timeout(RESPONSE_TIMEOUT, lookup)
             .await
             .map_err(ExportError::ApiServerTimeout)?
             .map_err(ExportError::Lookup)?;
-        let status = found.and_then(|found| found.status).unwrap_or_default();
+        let status = report.and_then(|report| report.status).unwrap_or_default();
         let backups = match &backup.etcd {
             _ if on_volume => status.volume.unwrap_or_default().backups,
             None => status.backups,
@@ -77,12 +77,12 @@ impl ExpectedBackup {
             Some(name) => backups.iter().find(|entry| entry.name == name),
             None => backups.first(),
         };
-        let what = name.unwrap_or("any verified backup");
+        let description = name.unwrap_or("any verified backup");
         let Some(entry) = entry else {
             let listed: Vec<_> = backups.iter().map(|entry| one_line(&entry.name)).collect();
             return Err(ExportError::NotListed {
                 node: node.clone(),
-                backup: what.into(),
+                backup: description.into(),
                 listed,
             });
         };
@@ -100,14 +100,14 @@ impl ExpectedBackup {
         })
     }
 
-    fn check(&self, arrived: &IncomingBackup, node: &str) -> Result<(), ExportError> {
-        let record = &arrived.record;
-        let snapshot = format!("snapshot_{}.db", arrived.name());
+    fn check(&self, received: &IncomingBackup, node: &str) -> Result<(), ExportError> {
+        let record = &received.record;
+        let snapshot = format!("snapshot_{}.db", received.name());
         let sha256 = record.sha256.get(&snapshot).map_or("", String::as_str);
         let sequence = i64::try_from(record.sequence).unwrap_or(i64::MAX);
         let (sequence, revision) = (sequence.to_string(), record.snapshot.revision.to_string());
-        for (what, expected, found) in [
-            ("name", self.name.as_str(), arrived.name()),
+        for (field, expected, found) in [
+            ("name", self.name.as_str(), received.name()),
             ("sequence", &self.sequence.to_string(), &sequence),
             ("revision", &self.revision.to_string(), &revision),
             ("SHA-256", &self.sha256, sha256),
@@ -115,7 +115,7 @@ impl ExpectedBackup {
             if expected != found {
                 return Err(ExportError::Mismatch {
                     node: node.into(),
-                    what,
+                    field,
                     expected: expected.into(),
                     found: found.into(),
                 });
@@ -147,11 +147,11 @@ pub async fn download(
     if let Some(volume) = volume {
         volume.clean_up().await;
     }
-    let arrived = fetched?;
+    let received = fetched?;
     if let Some(expected) = expected {
-        expected.check(&arrived, &options.backup.node)?;
+        expected.check(&received, &options.backup.node)?;
     }
-    Ok(arrived)
+    Ok(received)
 }
 
 /// Returns the entry that the backup must match, and the pod that mounts the volume.
@@ -214,7 +214,7 @@ async fn fetch_with_retry(
 fn is_connection_lost(error: &ExportError) -> bool {
     matches!(
         error,
-        ExportError::Transfer(TransferError::Cut(_)) | ExportError::ConnectionLost(_)
+        ExportError::Transfer(TransferError::Truncated(_)) | ExportError::ConnectionLost(_)
     )
 }
 
@@ -236,51 +236,51 @@ async fn fetch_once(
     let mut sender = exec::start(client, &pod, &directory, &command).await?;
     let stream = sender.stdout().ok_or(ExportError::NoStream)?;
     let ending = exec::ending(&mut sender);
-    let (arrived, mut status) = receive(stream, &ending, options.to.into(), monitor.clone()).await;
+    let (received, mut status) = receive(stream, &ending, options.to.into(), monitor.clone()).await;
     if status.is_none() {
         // Prefer the sender's error message to a generic "stream ended" error.
-        let within = if arrived.is_ok() {
-            ANSWER_WITHIN
+        let timeout = if received.is_ok() {
+            RESPONSE_TIMEOUT
         } else {
             SENDER_ERROR_TIMEOUT
         };
-        status = tokio::time::timeout(within, ending).await.ok().flatten();
+        status = tokio::time::timeout(timeout, ending).await.ok().flatten();
     }
-    let complaint = exec::complaint(&mut sender, status, SENDER_ERROR_TIMEOUT).await;
+    let complaint = exec::error_message(&mut sender, status, SENDER_ERROR_TIMEOUT).await;
     match complaint {
         Some(message) => Err(ExportError::Command {
             node: node.clone(),
             message,
         }),
-        None => arrived,
+        None => received,
     }
 }
 
 /// Receives the stream. A separate thread writes to the disk.
 async fn receive(
     mut stream: impl AsyncRead + Unpin,
-    ending: &Ending,
+    ending: &ExitStatusFuture,
     to: PathBuf,
     monitor: SharedMonitor,
 ) -> (Result<IncomingBackup, ExportError>, Option<Status>) {
     let (sender, chunks) = sync_channel(MAX_QUEUED_CHUNKS);
-    let taking = tokio::task::spawn_blocking(move || {
+    let receiving = tokio::task::spawn_blocking(move || {
         receive_backup(ChunkReader::new(chunks), &to, &*monitor)
     });
     let mut status = None;
     let forwarded = forward_chunks(&mut stream, ending, &mut status, sender).await;
-    let arrived = match (taking.await, forwarded) {
+    let received = match (receiving.await, forwarded) {
         (Err(error), _) => Err(error.into()),
         (Ok(_), Err(error)) => Err(error),
-        (Ok(taken), Ok(())) => taken.map_err(Into::into),
+        (Ok(result), Ok(())) => result.map_err(Into::into),
     };
-    (arrived, status)
+    (received, status)
 }
 
 /// Passes chunks to the writing thread until the stream ends or the thread stops.
 async fn forward_chunks(
     stream: &mut (impl AsyncRead + Unpin),
-    ending: &Ending,
+    ending: &ExitStatusFuture,
     status: &mut Option<Status>,
     sender: SyncSender<Vec<u8>>,
 ) -> Result<(), ExportError> {
@@ -290,10 +290,10 @@ async fn forward_chunks(
             count = tokio::time::timeout(STALL_TIMEOUT, stream.read(&mut chunk)) => count
                 .map_err(|source| ExportError::Stalled { after: STALL_TIMEOUT, source })?
                 .map_err(ExportError::ConnectionLost)?,
-            ended = ending.clone(), if status.is_none() => match ended {
-                Some(ended) => {
+            exit = ending.clone(), if status.is_none() => match exit {
+                Some(exit) => {
                     // Data that is in flight may still arrive.
-                    *status = Some(ended);
+                    *status = Some(exit);
                     continue;
                 }
                 None => return Err(ExportError::ConnectionLost(io::ErrorKind::ConnectionAborted.into())),
@@ -304,8 +304,8 @@ async fn forward_chunks(
         }
         chunk.truncate(count);
         let sender = sender.clone();
-        let wanted = tokio::task::spawn_blocking(move || sender.send(chunk).is_ok());
-        if !wanted.await.unwrap_or(false) {
+        let sent = tokio::task::spawn_blocking(move || sender.send(chunk).is_ok());
+        if !sent.await.unwrap_or(false) {
             return Ok(());
         }
     }
@@ -313,14 +313,14 @@ async fn forward_chunks(
 
 /// Reads the received chunks as one stream.
 struct ChunkReader {
-    coming: Receiver<Vec<u8>>,
+    chunks: Receiver<Vec<u8>>,
     chunk: io::Cursor<Vec<u8>>,
 }
 
 impl ChunkReader {
-    fn new(coming: Receiver<Vec<u8>>) -> Self {
+    fn new(chunks: Receiver<Vec<u8>>) -> Self {
         ChunkReader {
-            coming,
+            chunks,
             chunk: io::Cursor::default(),
         }
     }
@@ -329,7 +329,7 @@ impl ChunkReader {
 impl Read for ChunkReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.chunk.position() == self.chunk.get_ref().len() as u64 {
-            self.chunk = io::Cursor::new(self.coming.recv().unwrap_or_default());
+            self.chunk = io::Cursor::new(self.chunks.recv().unwrap_or_default());
         }
         Read::read(&mut self.chunk, buf)
     }

@@ -1,11 +1,11 @@
 //! Defines the errors and progress events of an export.
 
 use cluster_client::api_error_message;
-use cluster_client::names::HOST_BACKUP_DIR;
+use cluster_client::object_names::HOST_BACKUP_DIR;
 use cluster_client::pods::exec::ExecError;
 use repository::transfer::TransferError;
 use std::time::Duration;
-use text::causes::with_causes;
+use text::error_chain::with_causes;
 use tokio::task::JoinError;
 use tokio::time::error::Elapsed;
 
@@ -32,17 +32,17 @@ pub enum ExportError {
     Lookup(cluster_client::ApiError),
     /// The pod that reads the volume could not be created or did not start.
     #[error("{0}")]
-    VolumePod(crate::volume_reader::ReaderError),
+    VolumePod(crate::volume_reader_pod::VolumeReaderError),
     #[error("node {0} has no backup volume; omit --from-volume to read from the node's local disk")]
     NoVolume(String),
     #[error(
-        "cannot safely mount the backup volume: the volume pod is not running, but {why}. \
+        "cannot safely mount the backup volume: the volume pod is not running, but {reason}. \
          The volume may still be mounted there, and mounting it on a second node could \
          corrupt it. If {node} has failed, make sure it is powered off. Then either \
          delete its Node object or taint it with node.kubernetes.io/out-of-service, and \
          try again"
     )]
-    NotFenced { node: String, why: String },
+    NotFenced { node: String, reason: String },
     #[error(
         "cannot verify the download: NodeBackup/{node} does not list {backup} \
          (available: {}). Pass --unlisted to skip this check",
@@ -61,12 +61,12 @@ pub enum ExportError {
     NoChecksum { node: String, backup: String },
     #[error(
         "the downloaded backup does not match its entry in NodeBackup/{node}: \
-         expected {what} {expected:?}, found {found:?}. The download was removed. \
+         expected {field} {expected:?}, found {found:?}. The download was removed. \
          Check the node and its backup server pod for the cause of the mismatch"
     )]
     Mismatch {
         node: String,
-        what: &'static str,
+        field: &'static str,
         expected: String,
         found: String,
     },

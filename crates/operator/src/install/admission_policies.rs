@@ -1,43 +1,43 @@
 //! Builds admission policies that restrict our service accounts and the cluster's tenants where
 //! RBAC is too coarse.
 
-use crate::install::pod_policy::{self, PodPolicy};
-use crate::objects::pod::READ_CAPABILITY;
+use crate::install::pod_admission_rules::{self, PodPolicy};
+use crate::workloads::pod_spec::READ_CAPABILITY;
 use cluster_api::resources::BACKUP_ANNOTATION;
-use cluster_client::names::{
+use cluster_client::object_names::{
     AGENT_ACCOUNT, OPERATOR_ACCOUNT, REQUEST_ACCOUNT, REQUEST_GROUPS, SIDECAR_ACCOUNT,
 };
-use platform::NodeLayout;
+use platform::NodeFileLayout;
 use serde_json::{Value, json};
 
 const WRITES: &[&str] = &["CREATE", "UPDATE"];
 const API_VERSION: &str = "admissionregistration.k8s.io/v1";
 
-/// Returns all policies and their bindings. `earlier` is the namespace in which an earlier
+/// Returns all policies and their bindings. `previous_namespace` is the namespace in which an earlier
 /// installation may still be running.
 pub(crate) fn all(
-    home: &str,
-    earlier: Option<&str>,
+    namespace: &str,
+    previous_namespace: Option<&str>,
     image: &str,
     node_directories: &[String],
     secure_metrics: bool,
 ) -> Vec<Value> {
-    let mut all = Vec::new();
-    all.extend(own_node_only(home));
-    all.extend(own_token_only(home));
-    all.extend(reserved_backup_annotation(home, earlier));
-    all.extend(no_conversion(home));
+    let mut policies = Vec::new();
+    policies.extend(own_node_only(namespace));
+    policies.extend(own_token_only(namespace));
+    policies.extend(reserved_backup_annotation(namespace, previous_namespace));
+    policies.extend(no_conversion(namespace));
     let pods = PodPolicy {
         image,
         node_directories,
         secure_metrics,
     };
-    all.extend(own_pods_only(home, &pods));
-    all
+    policies.extend(own_pods_only(namespace, &pods));
+    policies
 }
 
-fn is_service_account(home: &str, account: &str) -> String {
-    format!("request.userInfo.username == 'system:serviceaccount:{home}:{account}'")
+fn is_service_account(namespace: &str, account: &str) -> String {
+    format!("request.userInfo.username == 'system:serviceaccount:{namespace}:{account}'")
 }
 
 fn resource_rule(groups: &[&str], operations: &[&str], resources: &[&str]) -> Value {
@@ -71,7 +71,7 @@ fn policy(name: &str, spec: Value) -> [Value; 2] {
 }
 
 /// Restricts a backup server to the `NodeBackup` of the node that its token is bound to.
-fn own_node_only(home: &str) -> [Value; 2] {
+fn own_node_only(namespace: &str) -> [Value; 2] {
     let expression = token_is_bound_to("object.metadata.name");
     let resources = resource_rule(
         &["lifeboat.etcd.io"],
@@ -85,7 +85,7 @@ fn own_node_only(home: &str) -> [Value; 2] {
             "matchConstraints": {"resourceRules": [resources]},
             "matchConditions": [{
                 "name": "backup-servers",
-                "expression": format!("{} || {}", is_service_account(home, AGENT_ACCOUNT), is_service_account(home, SIDECAR_ACCOUNT)),
+                "expression": format!("{} || {}", is_service_account(namespace, AGENT_ACCOUNT), is_service_account(namespace, SIDECAR_ACCOUNT)),
             }],
             "validations": [validation(
                 &expression,
@@ -97,7 +97,7 @@ fn own_node_only(home: &str) -> [Value; 2] {
 
 /// Lets a sidecar renew its token only for its own node. An unbound token would be valid on every
 /// machine.
-fn own_token_only(home: &str) -> [Value; 2] {
+fn own_token_only(namespace: &str) -> [Value; 2] {
     let node = token_is_bound_to("object.spec.boundObjectRef.name");
     let resources = resource_rule(&[""], &["CREATE"], &["serviceaccounts/token"]);
     policy(
@@ -105,7 +105,7 @@ fn own_token_only(home: &str) -> [Value; 2] {
         json!({
             "failurePolicy": "Fail",
             "matchConstraints": {"resourceRules": [resources]},
-            "matchConditions": [{"name": "sidecars", "expression": is_service_account(home, SIDECAR_ACCOUNT)}],
+            "matchConditions": [{"name": "sidecars", "expression": is_service_account(namespace, SIDECAR_ACCOUNT)}],
             "validations": [validation(
                 &format!(
                     "has(object.spec.boundObjectRef) && object.spec.boundObjectRef.kind == 'Node' && {node}"
@@ -126,16 +126,16 @@ fn token_is_bound_to(name: &str) -> String {
 
 /// Reserves the annotation that links an `EtcdBackup` to a `Backup` for the CronJobs' service
 /// account, because it decides which backups are pruned. Owner references could be forged.
-fn reserved_backup_annotation(home: &str, earlier: Option<&str>) -> [Value; 2] {
+fn reserved_backup_annotation(namespace: &str, previous_namespace: Option<&str>) -> [Value; 2] {
     let annotation = |object: &str| {
         format!(
             "has({object}.metadata.annotations) && '{BACKUP_ANNOTATION}' in {object}.metadata.annotations ? {object}.metadata.annotations['{BACKUP_ANNOTATION}'] : ''"
         )
     };
     let before = format!("oldObject == null ? '' : ({})", annotation("oldObject"));
-    let requesters = std::iter::once(home).chain(earlier);
+    let requesters = std::iter::once(namespace).chain(previous_namespace);
     let requesters: Vec<_> = requesters
-        .map(|home| is_service_account(home, REQUEST_ACCOUNT))
+        .map(|namespace| is_service_account(namespace, REQUEST_ACCOUNT))
         .collect();
     let resources = resource_rule(&REQUEST_GROUPS, WRITES, &["etcdbackups"]);
     policy(
@@ -162,7 +162,7 @@ fn reserved_backup_annotation(home: &str, earlier: Option<&str>) -> [Value; 2] {
 
 /// Forbids conversion webhooks. The operator updates the `OffsiteTarget` CRD, where a webhook could
 /// rewrite the destination and recipients of off-site backups.
-fn no_conversion(home: &str) -> [Value; 2] {
+fn no_conversion(namespace: &str) -> [Value; 2] {
     let resources = resource_rule(
         &["apiextensions.k8s.io"],
         WRITES,
@@ -173,7 +173,7 @@ fn no_conversion(home: &str) -> [Value; 2] {
         json!({
             "failurePolicy": "Fail",
             "matchConstraints": {"resourceRules": [resources]},
-            "matchConditions": [{"name": "the-operator", "expression": is_service_account(home, OPERATOR_ACCOUNT)}],
+            "matchConditions": [{"name": "the-operator", "expression": is_service_account(namespace, OPERATOR_ACCOUNT)}],
             "validations": [validation(
                 "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'",
                 "the etcd-lifeboat operator is not allowed to configure a CRD conversion webhook",
@@ -183,7 +183,7 @@ fn no_conversion(home: &str) -> [Value; 2] {
 }
 
 /// Restricts the operator's pods, so that its token cannot be used to take over a node.
-fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
+fn own_pods_only(namespace: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
     let [mut policy, binding] = policy(
         "etcd-lifeboat-own-pods-only",
         json!({
@@ -192,8 +192,8 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
                 resource_rule(&["apps"], WRITES, &["daemonsets", "statefulsets"]),
                 resource_rule(&["batch"], WRITES, &["cronjobs", "jobs"]),
             ]},
-            "matchConditions": [{"name": "the-operator", "expression": is_service_account(home, OPERATOR_ACCOUNT)}],
-            "variables": pod_policy::variables(),
+            "matchConditions": [{"name": "the-operator", "expression": is_service_account(namespace, OPERATOR_ACCOUNT)}],
+            "variables": pod_admission_rules::variables(),
             "validations": pods.rules(),
         }),
     );
@@ -201,7 +201,7 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
     let capabilities = format!(
         "Backup server pods run with no capabilities, except for {READ_CAPABILITY} on platforms \
          where it is needed to read etcd files owned by a non-root user: {}.",
-        NodeLayout::setups_needing_read_capability()
+        NodeFileLayout::setups_needing_read_capability()
     );
     if let Some(metadata) = policy.get_mut("metadata").and_then(Value::as_object_mut) {
         let description = json!({"kubernetes.io/description": capabilities});

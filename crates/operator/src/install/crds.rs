@@ -7,7 +7,7 @@ use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{self, Backup};
 use cluster_client::api_group::{IN_USE_ANNOTATION, read_group};
 use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, is_managed_by_us};
+use cluster_client::object_names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, is_managed_by_us};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
@@ -34,7 +34,7 @@ pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), 
 /// Creates missing CRDs and updates those that this operator created, but no others. On OpenShift,
 /// never touches CRDs in OpenShift's groups, because that could block an upgrade.
 pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result<(), kube::Error> {
-    let all: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let api: Api<CustomResourceDefinition> = Api::all(client.clone());
     for mut definition in resources::crds(cluster.group) {
         let own = definition.spec.group == ApiGroup::OWN;
         if !own && cluster.platform == Platform::OpenShift {
@@ -49,7 +49,7 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
             field_manager: Some(FIELD_MANAGER.into()),
             ..PostParams::default()
         };
-        match all.create(&params, &definition).await {
+        match api.create(&params, &definition).await {
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             created => {
                 created?;
@@ -57,9 +57,9 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
             }
         }
         let name = definition.name_any();
-        if own || is_ours(&all, &name).await? {
+        if own || is_ours(&api, &name).await? {
             let params = PatchParams::apply(FIELD_MANAGER).force();
-            all.patch(&name, &params, &Patch::Apply(&definition))
+            api.patch(&name, &params, &Patch::Apply(&definition))
                 .await?;
         }
     }
@@ -71,14 +71,14 @@ pub(crate) async fn mark_own_group(client: &Client) -> Result<(), kube::Error> {
     if read_group(client).await? == ApiGroup::Lifeboat {
         return Ok(());
     }
-    let all: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let api: Api<CustomResourceDefinition> = Api::all(client.clone());
     let patch = Patch::Merge(json!({"metadata": {"annotations": {IN_USE_ANNOTATION: "true"}}}));
     let name = ApiGroup::Lifeboat.crd_name::<Backup>();
-    all.patch(&name, &PatchParams::default(), &patch).await?;
+    api.patch(&name, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 
-async fn is_ours(all: &Api<CustomResourceDefinition>, name: &str) -> Result<bool, kube::Error> {
-    let found = all.get_opt(name).await?;
-    Ok(found.is_some_and(|found| is_managed_by_us(found.labels())))
+async fn is_ours(api: &Api<CustomResourceDefinition>, name: &str) -> Result<bool, kube::Error> {
+    let crd = api.get_opt(name).await?;
+    Ok(crd.is_some_and(|crd| is_managed_by_us(crd.labels())))
 }

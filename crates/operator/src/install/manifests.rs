@@ -5,17 +5,17 @@ use crate::install::admission_policies;
 use crate::install::monitoring::{
     DEFAULT_DOCS_URL, SECURE_PORT_NAME, monitoring, openshift_discovery,
 };
+use crate::install::openshift_scc::constraints;
 use crate::install::rbac::{
     agent_rules, named_rule, operator_rules, operator_rules_in_namespace, request_rules,
     role_and_binding, rule,
 };
-use crate::install::security_context::constraints;
-use crate::objects::pod::control_plane_affinity;
-use crate::objects::secure_metrics::{self, OPERATOR_PORT};
+use crate::workloads::pod_spec::control_plane_affinity;
+use crate::workloads::secure_metrics::{self, OPERATOR_PORT};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::crds;
 use cluster_client::cluster_info::{KUBEADM_CONFIG, KUBEADM_NAMESPACE};
-use cluster_client::names::{
+use cluster_client::object_names::{
     AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, OWN_NAMESPACE_SUFFIX, REQUEST_ACCOUNT,
     SIDECAR_ACCOUNT, default_namespace,
 };
@@ -81,23 +81,23 @@ const API_SERVER_PORTS: [u16; 2] = [443, 6443];
 /// Returns all objects in creation order.
 #[must_use]
 pub fn all(install: &InstallOptions) -> Vec<Value> {
-    let (home, target) = (&install.namespace, install.target);
-    let mut all = Vec::new();
+    let (own_namespace, target) = (&install.namespace, install.target);
+    let mut manifests = Vec::new();
     if install.crds {
-        all.extend(crd_manifests());
+        manifests.extend(crd_manifests());
     }
     if target != InstallTarget::OpenShiftEtcd {
-        all.push(namespace(home, target, install.monitoring));
+        manifests.push(namespace(own_namespace, target, install.monitoring));
     }
     // On OpenShift, etcd's static pod belongs to OpenShift's operator, so it cannot have a sidecar.
     let sidecar = (target == InstallTarget::Kubernetes).then_some(SIDECAR_ACCOUNT);
     let accounts = [OPERATOR_ACCOUNT, AGENT_ACCOUNT, REQUEST_ACCOUNT];
     for account in accounts.into_iter().chain(sidecar) {
-        all.push(service_account(account, install));
+        manifests.push(service_account(account, install));
     }
     let mut grant = |namespace: Option<&str>, account: &str, rules: Value| {
-        let objects = role_and_binding(home, namespace, account, &[account], &rules);
-        all.extend(objects);
+        let objects = role_and_binding(own_namespace, namespace, account, &[account], &rules);
+        manifests.extend(objects);
     };
     grant(
         None,
@@ -109,43 +109,53 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     if let Some(account) = sidecar {
         grant(None, account, agent_rules());
         let renew = named_rule("", "serviceaccounts/token", &[account], &["create"]);
-        grant(Some(home), account, json!([renew]));
+        grant(Some(own_namespace), account, json!([renew]));
     }
     if !target.is_openshift() {
         let read = named_rule("", "configmaps", &[KUBEADM_CONFIG], &["get"]);
         grant(Some(KUBEADM_NAMESPACE), OPERATOR_ACCOUNT, json!([read]));
     }
-    grant(Some(home), OPERATOR_ACCOUNT, operator_rules_in_namespace());
+    grant(
+        Some(own_namespace),
+        OPERATOR_ACCOUNT,
+        operator_rules_in_namespace(),
+    );
     // Events for cluster-scoped objects are stored in the `default` namespace.
     for account in [OPERATOR_ACCOUNT, AGENT_ACCOUNT].into_iter().chain(sidecar) {
         let rules = json!([rule("events.k8s.io", &["events"], &["create", "patch"])]);
         grant(Some("default"), account, rules);
     }
     if target != InstallTarget::Kubernetes {
-        all.extend(constraints(home));
+        manifests.extend(constraints(own_namespace));
     }
-    let earlier =
+    let previous_namespace =
         (target == InstallTarget::OpenShift).then(|| InstallTarget::OpenShiftEtcd.namespace());
-    all.extend(admission_policies::all(
-        home,
-        earlier,
+    manifests.extend(admission_policies::all(
+        own_namespace,
+        previous_namespace,
         &install.image,
         &install.node_directories,
         install.monitoring,
     ));
-    all.extend(deployment(install));
+    manifests.extend(deployment(install));
     if install.monitoring {
         let docs = install.docs_url.as_deref().unwrap_or(DEFAULT_DOCS_URL);
-        all.extend(monitoring(home, target.is_openshift(), METRICS_PORT, docs));
+        manifests.extend(monitoring(
+            own_namespace,
+            target.is_openshift(),
+            METRICS_PORT,
+            docs,
+        ));
         if target == InstallTarget::OpenShift {
-            all.extend(openshift_discovery(home));
+            manifests.extend(openshift_discovery(own_namespace));
         }
     }
     if target == InstallTarget::OpenShift {
-        all.iter_mut()
-            .for_each(|object| add_name_suffix(object, home));
+        manifests
+            .iter_mut()
+            .for_each(|object| add_name_suffix(object, own_namespace));
     }
-    all
+    manifests
 }
 
 /// Builds a service account. The API server adds its pull secrets to every pod that uses it,
@@ -166,13 +176,13 @@ fn service_account(name: &str, install: &InstallOptions) -> Value {
 
 /// Adds a suffix to the name of an object outside our namespace. On OpenShift, this installation
 /// can coexist with an earlier one, and neither may replace or delete the other's objects.
-fn add_name_suffix(object: &mut Value, home: &str) {
+fn add_name_suffix(object: &mut Value, namespace: &str) {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str);
     let is_shared = matches!(
         text("/kind"),
         Some("Namespace" | "CustomResourceDefinition")
     );
-    if is_shared || text("/metadata/namespace") == Some(home) {
+    if is_shared || text("/metadata/namespace") == Some(namespace) {
         return;
     }
     // Rename the references in bindings as well.
@@ -194,16 +204,17 @@ fn crd_manifests() -> Vec<Value> {
         "helm.sh/resource-policy": "keep",
         "kustomize.toolkit.fluxcd.io/prune": "disabled",
     });
-    let all = crds(ApiGroup::Lifeboat).into_iter();
-    all.map(|definition| {
-        json!({
-            "apiVersion": CustomResourceDefinition::API_VERSION,
-            "kind": CustomResourceDefinition::KIND,
-            "metadata": {"name": definition.metadata.name, "annotations": annotations},
-            "spec": definition.spec,
+    let definitions = crds(ApiGroup::Lifeboat).into_iter();
+    definitions
+        .map(|definition| {
+            json!({
+                "apiVersion": CustomResourceDefinition::API_VERSION,
+                "kind": CustomResourceDefinition::KIND,
+                "metadata": {"name": definition.metadata.name, "annotations": annotations},
+                "spec": definition.spec,
+            })
         })
-    })
-    .collect()
+        .collect()
 }
 
 /// Builds the namespace. Backup pods mount host paths, which requires the `privileged` Pod Security
@@ -235,7 +246,7 @@ fn namespace(name: &str, target: InstallTarget, monitoring: bool) -> Value {
 /// Builds the operator's Deployment, PodDisruptionBudget and NetworkPolicy. The second replica
 /// takes over if a node fails.
 fn deployment(install: &InstallOptions) -> Vec<Value> {
-    let home = &install.namespace;
+    let namespace = &install.namespace;
     let labels = json!({"app": APP});
     let port = json!({"name": "metrics", "containerPort": METRICS_PORT});
     let spread = json!({
@@ -256,7 +267,7 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
     let mut deployment = json!({
         "apiVersion": "apps/v1",
         "kind": "Deployment",
-        "metadata": {"name": APP, "namespace": home, "labels": labels},
+        "metadata": {"name": APP, "namespace": namespace, "labels": labels},
         "spec": {
             "replicas": 2,
             "selector": {"matchLabels": labels},
@@ -323,7 +334,7 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
     let budget = json!({
         "apiVersion": "policy/v1",
         "kind": "PodDisruptionBudget",
-        "metadata": {"name": APP, "namespace": home},
+        "metadata": {"name": APP, "namespace": namespace},
         "spec": {"minAvailable": 0, "selector": {"matchLabels": labels}},
     });
     let mut rules = json!({
@@ -346,7 +357,7 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
-        "metadata": {"name": APP, "namespace": home},
+        "metadata": {"name": APP, "namespace": namespace},
         "spec": rules,
     });
     vec![deployment, budget, policy]

@@ -5,9 +5,11 @@
 //! `pkg/prometheus/promcfg.go`.
 
 use crate::install::rbac::{role_and_binding, rule};
-use crate::objects::secure_metrics::{CERTIFICATE_SECRET, OPERATOR_PORT, SERVER_PORT};
+use crate::workloads::secure_metrics::{CERTIFICATE_SECRET, OPERATOR_PORT, SERVER_PORT};
 use cluster_client::metrics_access::{METRICS_PATH, METRICS_VERB};
-use cluster_client::names::{AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, SERVER_APP};
+use cluster_client::object_names::{
+    AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, SERVER_APP,
+};
 use serde_json::{Value, json};
 
 /// Name of the operator's TLS metrics port in its pod and Service.
@@ -49,9 +51,12 @@ pub fn parse_docs_url(url: &str) -> Result<String, InvalidDocsUrl> {
 
 /// Returns all monitoring objects. `port` is the operator's plaintext metrics port, and `docs` is
 /// the base URL of the manual.
-pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> Vec<Value> {
-    let mut all = vec![service(home, openshift, port), network_policy(home)];
-    all.extend(metrics_reader_objects(home));
+pub(crate) fn monitoring(namespace: &str, openshift: bool, port: u16, docs: &str) -> Vec<Value> {
+    let mut objects = vec![
+        service(namespace, openshift, port),
+        network_policy(namespace),
+    ];
+    objects.extend(metrics_reader_objects(namespace));
     let review = json!([
         rule("authentication.k8s.io", &["tokenreviews"], &["create"]),
         rule(
@@ -60,29 +65,29 @@ pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> 
             &["create"]
         ),
     ]);
-    all.extend(role_and_binding(
-        home,
+    objects.extend(role_and_binding(
+        namespace,
         None,
         METRICS_AUTH_ROLE,
         &[OPERATOR_ACCOUNT, AGENT_ACCOUNT],
         &review,
     ));
     if openshift {
-        all.push(service_ca(home));
+        objects.push(service_ca(namespace));
     }
-    all.extend([
-        service_monitor(home, openshift),
-        pod_monitor(home, openshift),
-        prometheus_rule(home, APP, operator_alerts(), docs),
-        prometheus_rule(home, SERVER_MONITOR_NAME, server_alerts(), docs),
-        dashboard(home),
+    objects.extend([
+        service_monitor(namespace, openshift),
+        pod_monitor(namespace, openshift),
+        prometheus_rule(namespace, APP, operator_alerts(), docs),
+        prometheus_rule(namespace, SERVER_MONITOR_NAME, server_alerts(), docs),
+        dashboard(namespace),
     ]);
-    all
+    objects
 }
 
-fn service(home: &str, openshift: bool, port: u16) -> Value {
+fn service(namespace: &str, openshift: bool, port: u16) -> Value {
     let labels = json!({"app": APP});
-    let mut metadata = json!({"name": APP, "namespace": home, "labels": labels});
+    let mut metadata = json!({"name": APP, "namespace": namespace, "labels": labels});
     if openshift && let Some(metadata) = metadata.as_object_mut() {
         // OpenShift writes a serving certificate to this Secret (openshift-docs:
         // modules/add-service-certificate.adoc).
@@ -106,11 +111,11 @@ fn service(home: &str, openshift: bool, port: u16) -> Value {
 }
 
 /// Allows ingress to the TLS metrics port, in addition to the operator's main policy.
-fn network_policy(home: &str) -> Value {
+fn network_policy(namespace: &str) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
-        "metadata": {"name": format!("{APP}-metrics"), "namespace": home},
+        "metadata": {"name": format!("{APP}-metrics"), "namespace": namespace},
         "spec": {
             "podSelector": {"matchLabels": {"app": APP}},
             "policyTypes": ["Ingress"],
@@ -122,11 +127,11 @@ fn network_policy(home: &str) -> Value {
 /// Builds a service account that can only read metrics, so that an impostor backup server cannot
 /// obtain Prometheus's own token. A PodMonitor could not reference that token anyway, and OpenShift
 /// rejects monitors that do.
-fn metrics_reader_objects(home: &str) -> Vec<Value> {
+fn metrics_reader_objects(namespace: &str) -> Vec<Value> {
     let account = json!({
         "apiVersion": "v1",
         "kind": "ServiceAccount",
-        "metadata": {"name": METRICS_READER, "namespace": home},
+        "metadata": {"name": METRICS_READER, "namespace": namespace},
         "automountServiceAccountToken": false,
     });
     // Kubernetes populates this Secret with the token.
@@ -135,35 +140,35 @@ fn metrics_reader_objects(home: &str) -> Vec<Value> {
         "kind": "Secret",
         "metadata": {
             "name": METRICS_READER,
-            "namespace": home,
+            "namespace": namespace,
             "annotations": {"kubernetes.io/service-account.name": METRICS_READER},
         },
         "type": "kubernetes.io/service-account-token",
     });
     let read = json!([{"nonResourceURLs": [METRICS_PATH], "verbs": [METRICS_VERB]}]);
-    let access = role_and_binding(home, None, METRICS_READER, &[METRICS_READER], &read);
+    let access = role_and_binding(namespace, None, METRICS_READER, &[METRICS_READER], &read);
     [account, token].into_iter().chain(access).collect()
 }
 
 /// Builds the ConfigMap into which OpenShift injects its service CA (openshift-docs:
 /// modules/add-service-certificate-configmap.adoc).
-fn service_ca(home: &str) -> Value {
+fn service_ca(namespace: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": {
             "name": SERVICE_CA,
-            "namespace": home,
+            "namespace": namespace,
             "annotations": {"service.beta.openshift.io/inject-cabundle": "true"},
         },
     })
 }
 
 /// Returns the endpoint settings that both monitors share.
-fn endpoint(home: &str, openshift: bool) -> serde_json::Map<String, Value> {
+fn endpoint(namespace: &str, openshift: bool) -> serde_json::Map<String, Value> {
     let tls = if openshift {
         json!({
-            "serverName": format!("{APP}.{home}.svc"),
+            "serverName": format!("{APP}.{namespace}.svc"),
             "ca": {"configMap": {"name": SERVICE_CA, "key": "service-ca.crt"}},
         })
     } else {
@@ -179,19 +184,19 @@ fn endpoint(home: &str, openshift: bool) -> serde_json::Map<String, Value> {
     endpoint.as_object().cloned().unwrap_or_default()
 }
 
-fn service_monitor(home: &str, openshift: bool) -> Value {
-    let mut endpoint = endpoint(home, openshift);
+fn service_monitor(namespace: &str, openshift: bool) -> Value {
+    let mut endpoint = endpoint(namespace, openshift);
     endpoint.insert("port".into(), SECURE_PORT_NAME.into());
     json!({
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "ServiceMonitor",
-        "metadata": {"name": APP, "namespace": home},
+        "metadata": {"name": APP, "namespace": namespace},
         "spec": {"selector": {"matchLabels": {"app": APP}}, "endpoints": [endpoint]},
     })
 }
 
-fn pod_monitor(home: &str, openshift: bool) -> Value {
-    let mut endpoint = endpoint(home, openshift);
+fn pod_monitor(namespace: &str, openshift: bool) -> Value {
+    let mut endpoint = endpoint(namespace, openshift);
     // The pods declare no port, so it must be appended to their addresses.
     let address = |regex: &str, address: &str| {
         json!({
@@ -214,16 +219,16 @@ fn pod_monitor(home: &str, openshift: bool) -> Value {
     json!({
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PodMonitor",
-        "metadata": {"name": SERVER_MONITOR_NAME, "namespace": home},
+        "metadata": {"name": SERVER_MONITOR_NAME, "namespace": namespace},
         "spec": {"selector": {"matchLabels": {"app": SERVER_APP}}, "podMetricsEndpoints": [endpoint]},
     })
 }
 
-fn prometheus_rule(home: &str, name: &str, groups: Value, docs: &str) -> Value {
+fn prometheus_rule(namespace: &str, name: &str, groups: Value, docs: &str) -> Value {
     json!({
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PrometheusRule",
-        "metadata": {"name": name, "namespace": home},
+        "metadata": {"name": name, "namespace": namespace},
         "spec": with_runbook_urls(groups, docs),
     })
 }
@@ -247,27 +252,27 @@ fn with_runbook_urls(mut spec: Value, docs: &str) -> Value {
 
 /// Builds the dashboard ConfigMap, labeled for Grafana's sidecar (grafana/helm-charts:
 /// charts/grafana/values.yaml, `sidecar.dashboards`).
-fn dashboard(home: &str) -> Value {
+fn dashboard(namespace: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": DASHBOARD, "namespace": home, "labels": {"grafana_dashboard": "1"}},
+        "metadata": {"name": DASHBOARD, "namespace": namespace, "labels": {"grafana_dashboard": "1"}},
         "data": {"etcd-lifeboat.json": DASHBOARD_JSON},
     })
 }
 
 /// Grants OpenShift's Prometheus the permissions to discover our targets (openshift-docs:
 /// modules/cert-manager-enable-metrics.adoc).
-pub(crate) fn openshift_discovery(home: &str) -> [Value; 2] {
+pub(crate) fn openshift_discovery(namespace: &str) -> [Value; 2] {
     let read = ["get", "list", "watch"];
-    let found = json!([
+    let rules = json!([
         rule("", &["services", "endpoints", "pods"], &read),
         rule("discovery.k8s.io", &["endpointslices"], &read),
     ]);
     let name = "prometheus-k8s";
-    let [role, mut binding] = role_and_binding(home, Some(home), name, &[name], &found);
-    if let Some(namespace) = binding.pointer_mut("/subjects/0/namespace") {
-        *namespace = "openshift-monitoring".into();
+    let [role, mut binding] = role_and_binding(namespace, Some(namespace), name, &[name], &rules);
+    if let Some(subject_namespace) = binding.pointer_mut("/subjects/0/namespace") {
+        *subject_namespace = "openshift-monitoring".into();
     }
     [role, binding]
 }
@@ -278,20 +283,21 @@ fn server_alerts() -> Value {
 }
 
 fn operator_alerts() -> Value {
-    let alert = |name: &str, expr: &str, wait: &str, severity: &str, summary: &str, what: &str| {
-        json!({
-            "alert": name,
-            "expr": expr,
-            "for": wait,
-            "labels": {"severity": severity},
-            "annotations": {"summary": summary, "description": what},
-        })
-    };
+    let alert =
+        |name: &str, expr: &str, wait: &str, severity: &str, summary: &str, description: &str| {
+            json!({
+                "alert": name,
+                "expr": expr,
+                "for": wait,
+                "labels": {"severity": severity},
+                "annotations": {"summary": summary, "description": description},
+            })
+        };
     // One Prometheus may monitor many clusters, so `absent` alone would miss a single lost
     // operator.
-    let lately = |metric: &str| format!("last_over_time(etcd_lifeboat_operator_{metric}[1d])");
-    let evaluated = lately("last_evaluation_timestamp_seconds");
-    let leader = lately("leader");
+    let last_value = |metric: &str| format!("last_over_time(etcd_lifeboat_operator_{metric}[1d])");
+    let evaluated = last_value("last_evaluation_timestamp_seconds");
+    let leader = last_value("leader");
     json!({"groups": [{"name": "etcd-lifeboat-operator", "rules": [
         alert(
             "EtcdLifeboatNoRecentBackup",

@@ -2,7 +2,7 @@
 
 use cluster_api::offsite_target::DEFAULT_TARGET;
 use cluster_api::resources::DEFAULT_BACKUP;
-use cluster_client::names::{
+use cluster_client::object_names::{
     BACKUP_GROUPS, OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE_SUFFIX, REQUEST_GROUPS,
 };
 use serde_json::{Value, json};
@@ -178,7 +178,7 @@ pub(crate) fn request_rules() -> Value {
 
 /// Builds a role and binds it to `accounts`. Both are cluster-scoped if `namespace` is `None`.
 pub(crate) fn role_and_binding(
-    home: &str,
+    account_namespace: &str,
     namespace: Option<&str>,
     name: &str,
     accounts: &[&str],
@@ -192,7 +192,8 @@ pub(crate) fn role_and_binding(
         Some(namespace) => json!({"name": name, "namespace": namespace}),
         None => json!({"name": name}),
     };
-    let subject = |name| json!({"kind": "ServiceAccount", "name": name, "namespace": home});
+    let subject =
+        |name| json!({"kind": "ServiceAccount", "name": name, "namespace": account_namespace});
     let subjects: Value = accounts.iter().map(subject).collect();
     let api_version = "rbac.authorization.k8s.io/v1";
     [

@@ -1,4 +1,4 @@
 //! Assesses etcd's database size against its quota.
 
-pub mod advice;
+pub mod cleanup_advice;
 pub mod usage;

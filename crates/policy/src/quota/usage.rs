@@ -1,6 +1,6 @@
 //! Decides when etcd counts as nearly full or full, and describes its quota usage for the user.
 
-use super::advice::growth_advice;
+use super::cleanup_advice::growth_advice;
 use crate::metadata::{QuotaForecast, QuotaUsage};
 use jiff::Timestamp;
 use text::escape::{one_line, size};
@@ -27,7 +27,7 @@ pub fn quota_warning(bytes: u64, space: Option<&QuotaUsage>, now: Timestamp) -> 
     let forecast = space
         .forecast
         .as_ref()
-        .map(|one| describe_forecast(one, now));
+        .map(|growth| describe_forecast(growth, now));
     match (nearly_full, forecast) {
         (Some(nearly_full), Some(forecast)) => Some(format!("{nearly_full}. {forecast}")),
         (nearly_full, forecast) => nearly_full.or(forecast),
@@ -73,12 +73,13 @@ pub fn describe_usage(bytes: u64, space: Option<&QuotaUsage>) -> String {
         Some(quota) if is_smallest => format!(" (quota: {})", size(quota)),
         Some(quota) => format!(" (quota: at most {})", size(quota)),
     };
-    let left = space.map(|space| size(space.defragmented_bytes));
-    let left = left.map(|left| format!(". After defragmentation, it would be {left}"));
+    let defragmented = space.map(|space| size(space.defragmented_bytes));
+    let defragmented = defragmented
+        .map(|defragmented| format!(". After defragmentation, it would be {defragmented}"));
     format!(
         "The database size is {}{quota}{}",
         size(bytes),
-        left.unwrap_or_default()
+        defragmented.unwrap_or_default()
     )
 }
 

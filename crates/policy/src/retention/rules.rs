@@ -71,13 +71,13 @@ pub struct BackupCandidate {
     pub revision: i64,
     /// The UID of the Kubernetes cluster, if recorded.
     pub cluster_uid: Option<String>,
-    pub recorded_life: Option<RecordedIncarnation>,
+    pub recorded_incarnation: Option<RecordedIncarnation>,
     pub keys: u64,
     /// The Raft index of the last applied entry, if known.
     pub consistent_index: Option<u64>,
-    /// The incarnation number from [`crate::incarnation::assign_incarnations`], if known; 0 is the current
-    /// one.
-    pub life: Option<usize>,
+    /// The incarnation number from [`crate::incarnation::assign_incarnations`], if known; 0 is the
+    /// current one.
+    pub incarnation: Option<usize>,
     /// Whether the content was verified.
     pub verified: bool,
     /// A held backup is never removed automatically, and does not count toward retention.
@@ -104,47 +104,51 @@ impl BackupCandidate {
 /// mostly restorable. Corrupt backups and those of unknown incarnation displace no others, and held
 /// ones are ignored. [`crate::incarnation`] limits the number of incarnations.
 pub(crate) fn last_per_incarnation(candidates: &[BackupCandidate]) -> Vec<&BackupCandidate> {
-    let counts = |one: &&BackupCandidate| !one.held && !one.is_empty();
+    let is_counted = |backup: &&BackupCandidate| !backup.held && !backup.is_empty();
     let mut last: BTreeMap<usize, &BackupCandidate> = BTreeMap::new();
     let mut unknown = Vec::new();
-    for candidate in candidates.iter().filter(counts) {
-        let Some(life) = candidate.life else {
+    for candidate in candidates.iter().filter(is_counted) {
+        let Some(incarnation) = candidate.incarnation else {
             unknown.push(candidate);
             continue;
         };
-        let known = last.entry(life).or_insert(candidate);
+        let known = last.entry(incarnation).or_insert(candidate);
         if (candidate.verified, candidate.order()) > (known.verified, known.order()) {
             *known = candidate;
         }
     }
-    let newest = candidates.iter().max_by_key(|one| one.order());
-    let has_just_ended = |one: &BackupCandidate| {
-        newest.is_some_and(|newest| ended_within_days(one, newest, RECENT_INCARNATION_DAYS))
+    let newest = candidates.iter().max_by_key(|backup| backup.order());
+    let has_just_ended = |backup: &BackupCandidate| {
+        newest.is_some_and(|newest| ended_within_days(backup, newest, RECENT_INCARNATION_DAYS))
     };
-    let (proven, damaged): (Vec<_>, Vec<_>) = last.into_values().partition(|one| one.verified);
+    let (verified, damaged): (Vec<_>, Vec<_>) =
+        last.into_values().partition(|backup| backup.verified);
     // Also keep the one with the most keys: each attempt to rebuild a cluster starts an
     // incarnation.
-    let former = proven.iter().skip(1);
-    let most = former.max_by_key(|one| (one.keys, one.order())).copied();
-    let stays = |place: usize, one: &BackupCandidate| {
-        let is_kept = place <= PREVIOUS_INCARNATIONS || Some(one) == most;
-        place == 0 || is_kept && !is_incarnation_expired(one, candidates)
+    let previous = verified.iter().skip(1);
+    let largest = previous
+        .max_by_key(|backup| (backup.keys, backup.order()))
+        .copied();
+    let is_retained = |rank: usize, backup: &BackupCandidate| {
+        let is_kept = rank <= PREVIOUS_INCARNATIONS || Some(backup) == largest;
+        rank == 0 || is_kept && !is_incarnation_expired(backup, candidates)
     };
-    let proven = proven.into_iter().enumerate();
-    let proven = proven.filter(|(place, one)| stays(*place, one) || has_just_ended(one));
-    let proven = proven.map(|(_, one)| one);
+    let verified = verified.into_iter().enumerate();
+    let verified =
+        verified.filter(|(rank, backup)| is_retained(*rank, backup) || has_just_ended(backup));
+    let verified = verified.map(|(_, backup)| backup);
     // Cap the corrupt backups, because a bad disk can produce many.
     let (unknown, unknown_damaged): (Vec<_>, Vec<_>) =
-        unknown.into_iter().partition(|one| one.verified);
+        unknown.into_iter().partition(|backup| backup.verified);
     let mut damaged = [damaged, unknown_damaged].concat();
-    damaged.sort_by_key(|one| Reverse(one.order()));
+    damaged.sort_by_key(|backup| Reverse(backup.order()));
     damaged.truncate(PREVIOUS_INCARNATIONS);
-    proven.chain(damaged).chain(unknown).collect()
+    verified.chain(damaged).chain(unknown).collect()
 }
 
 fn newest_verified(candidates: &[BackupCandidate]) -> Option<&BackupCandidate> {
-    let verified = candidates.iter().filter(|one| one.verified);
-    verified.max_by_key(|one| one.order())
+    let verified = candidates.iter().filter(|backup| backup.verified);
+    verified.max_by_key(|backup| backup.order())
 }
 
 /// Returns the second-to-last backup of each retained previous incarnation. The last one can become
@@ -153,14 +157,19 @@ fn spare_backups<'c>(
     candidates: &'c [BackupCandidate],
     last: &[&'c BackupCandidate],
 ) -> Vec<&'c BackupCandidate> {
-    let running = newest_verified(candidates).map(|one| one.life);
-    let former = last.iter().filter(|one| Some(one.life) != running);
-    let before = former.filter_map(|last| {
-        let of_life = candidates.iter().filter(|one| {
-            one.life.is_some() && one.life == last.life && one.verified && !one.is_empty()
+    let current = newest_verified(candidates).map(|backup| backup.incarnation);
+    let previous = last
+        .iter()
+        .filter(|backup| Some(backup.incarnation) != current);
+    let before = previous.filter_map(|last| {
+        let siblings = candidates.iter().filter(|backup| {
+            backup.incarnation.is_some()
+                && backup.incarnation == last.incarnation
+                && backup.verified
+                && !backup.is_empty()
         });
-        let before = of_life.filter(|one| one.order() < last.order());
-        before.max_by_key(|one| one.order())
+        let before = siblings.filter(|backup| backup.order() < last.order());
+        before.max_by_key(|backup| backup.order())
     });
     before.collect()
 }
@@ -170,47 +179,56 @@ fn spare_backups<'c>(
 #[must_use]
 pub fn last_of_previous_incarnations(candidates: &[BackupCandidate]) -> Vec<String> {
     let mut all = candidates.to_vec();
-    for one in &mut all {
-        one.held = false;
+    for backup in &mut all {
+        backup.held = false;
     }
-    let Some(running) = newest_verified(&all) else {
+    let Some(current) = newest_verified(&all) else {
         return Vec::new();
     };
     // An empty etcd shares the incarnation of the data that preceded it.
-    let is_former = |one: &&BackupCandidate| {
-        one.life.is_some() && (running.is_empty() || one.life != running.life)
+    let is_previous = |backup: &&BackupCandidate| {
+        backup.incarnation.is_some()
+            && (current.is_empty() || backup.incarnation != current.incarnation)
     };
     let mut last = last_per_incarnation(&all);
-    last.retain(|one| one.verified && is_former(one));
-    last.sort_by_key(|one| Reverse(one.order()));
-    last.into_iter().map(|one| one.name.clone()).collect()
+    last.retain(|backup| backup.verified && is_previous(backup));
+    last.sort_by_key(|backup| Reverse(backup.order()));
+    last.into_iter().map(|backup| backup.name.clone()).collect()
 }
 
 /// Returns whether an incarnation ended more than 13 months ago. The start of the next one also
 /// counts as its end, in case the clock was wrong at its last backup.
 fn is_incarnation_expired(last: &BackupCandidate, candidates: &[BackupCandidate]) -> bool {
-    let later = candidates.iter().filter(|one| one.order() > last.order());
-    let mut later: Vec<_> = later.filter(|one| one.life != last.life).collect();
-    later.sort_by_key(|one| Reverse(one.order()));
-    let next = later.last().map(|next| match &next.recorded_life {
-        Some(life) => life.since,
+    let later = candidates
+        .iter()
+        .filter(|backup| backup.order() > last.order());
+    let mut later: Vec<_> = later
+        .filter(|backup| backup.incarnation != last.incarnation)
+        .collect();
+    later.sort_by_key(|backup| Reverse(backup.order()));
+    let next = later.last().map(|next| match &next.recorded_incarnation {
+        Some(incarnation) => incarnation.since,
         None => next.started_at,
     });
-    let ended = next.map_or(last.started_at, |next| next.max(last.started_at));
+    let ended_at = next.map_or(last.started_at, |next| next.max(last.started_at));
     let newest = later.first().copied();
     // Held and tiered backups, and those of other origins, can be arbitrarily old.
-    let is_usual = |one: &&BackupCandidate| {
-        !one.held
-            && one.history_of.is_none()
-            && newest.is_some_and(|newest| (one.life, &one.origin) == (newest.life, &newest.origin))
+    let is_regular = |backup: &&BackupCandidate| {
+        !backup.held
+            && backup.history_of.is_none()
+            && newest.is_some_and(|newest| {
+                (backup.incarnation, &backup.origin) == (newest.incarnation, &newest.origin)
+            })
     };
-    later.retain(is_usual);
-    let made = newest.map_or(0, |newest| newest.sequence.saturating_sub(last.sequence));
+    later.retain(is_regular);
+    let taken_since = newest.map_or(0, |newest| newest.sequence.saturating_sub(last.sequence));
     let mut witnesses = later.iter().take(EXPIRY_WITNESSES);
-    let is_old = |one: &&BackupCandidate| {
-        one.started_at.duration_since(ended).as_hours() > PREVIOUS_INCARNATION_DAYS as i64 * 24
+    let is_old = |backup: &&BackupCandidate| {
+        backup.started_at.duration_since(ended_at).as_hours()
+            > PREVIOUS_INCARNATION_DAYS as i64 * 24
     };
-    (later.len() >= EXPIRY_WITNESSES || made >= MIN_BACKUPS_BEFORE_EXPIRY) && witnesses.all(is_old)
+    (later.len() >= EXPIRY_WITNESSES || taken_since >= MIN_BACKUPS_BEFORE_EXPIRY)
+        && witnesses.all(is_old)
 }
 
 /// Returns whether an incarnation ended within `days` before the newest backup.
@@ -264,7 +282,7 @@ pub fn select_removals(
     last.extend(spare_backups(candidates, &last));
     let mut removed: Vec<(&BackupCandidate, BackupRemoval)> = Vec::new();
     for mut newest_first in origins.into_values() {
-        newest_first.sort_by_key(|one| Reverse(one.order()));
+        newest_first.sort_by_key(|backup| Reverse(backup.order()));
         let mut kept: Vec<&str> = Vec::new();
         let mut full = false;
         for candidate in newest_first {
@@ -300,7 +318,7 @@ pub fn select_removals(
             removed.push((candidate, removal(candidate, reason)));
         }
     }
-    removed.sort_by(|(one, _), (other, _)| one.order().cmp(&other.order()));
+    removed.sort_by(|(backup, _), (other, _)| backup.order().cmp(&other.order()));
     removed.into_iter().map(|(_, removal)| removal).collect()
 }
 
@@ -308,26 +326,26 @@ pub fn select_removals(
 pub fn select_to_forget(
     candidates: &[BackupCandidate],
     name: &str,
-) -> Result<Vec<BackupRemoval>, ForgetError> {
-    let named = candidates.iter().find(|one| one.name == name);
-    let named = named.ok_or(ForgetError::Unknown)?;
-    let life = named.life.ok_or(ForgetError::Unreadable)?;
-    let running = newest_verified(candidates).and_then(|one| one.life);
-    if running.is_none_or(|running| running == life) {
-        return Err(ForgetError::Running);
+) -> Result<Vec<BackupRemoval>, ForgetClusterError> {
+    let named = candidates.iter().find(|backup| backup.name == name);
+    let named = named.ok_or(ForgetClusterError::Unknown)?;
+    let incarnation = named.incarnation.ok_or(ForgetClusterError::Unreadable)?;
+    let current = newest_verified(candidates).and_then(|backup| backup.incarnation);
+    if current.is_none_or(|current| current == incarnation) {
+        return Err(ForgetClusterError::Running);
     }
     if named.held {
-        return Err(ForgetError::Held);
+        return Err(ForgetClusterError::Held);
     }
-    let of_life = candidates
+    let siblings = candidates
         .iter()
-        .filter(|one| one.life == Some(life) && !one.held);
+        .filter(|backup| backup.incarnation == Some(incarnation) && !backup.held);
     let reason = || "belongs to the previous cluster selected with --forget".to_string();
-    Ok(of_life.map(|one| removal(one, reason())).collect())
+    Ok(siblings.map(|backup| removal(backup, reason())).collect())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ForgetError {
+pub enum ForgetClusterError {
     #[error(
         "backup not found; --forget expects a backup taken before etcd was reset or restored. Run \
          `etcd-lifeboat list` to find one"
@@ -369,7 +387,7 @@ pub fn removals_for_space(
 ) -> Result<Vec<BackupRemoval>, u64> {
     let last = last_per_incarnation(candidates);
     let spare = spare_backups(candidates, &last);
-    let mut removable: Vec<_> = candidates.iter().filter(|one| !one.held).collect();
+    let mut removable: Vec<_> = candidates.iter().filter(|backup| !backup.held).collect();
     removable.sort_by_key(|candidate| {
         let is_history = candidate.history_of.is_some();
         let is_spare = spare.contains(candidate);
@@ -381,19 +399,23 @@ pub fn removals_for_space(
             candidate.order(),
         )
     });
-    let running = newest_verified(candidates).map(|one| one.life);
-    let lost = last.iter().filter(|one| Some(one.life) != running);
+    let current = newest_verified(candidates).map(|backup| backup.incarnation);
+    let lost = last
+        .iter()
+        .filter(|backup| Some(backup.incarnation) != current);
     let lost: Vec<_> = lost.copied().collect();
-    let mut most_bytes = 0;
+    let mut max_bytes = 0;
     for protected in protected_sets(candidates, &last) {
-        let removable = removable.iter().filter(|one| !protected.contains(one));
+        let removable = removable
+            .iter()
+            .filter(|backup| !protected.contains(backup));
         let removable: Vec<_> = removable.copied().collect();
         match take_until_freed(&removable, shortage_bytes, &freed_by, &lost) {
             Ok(removals) => return Ok(removals),
-            Err(freed_bytes) => most_bytes = freed_bytes,
+            Err(freed_bytes) => max_bytes = freed_bytes,
         }
     }
-    Err(most_bytes)
+    Err(max_bytes)
 }
 
 /// Returns alternative sets of backups to protect when space is short, best first. The fallbacks
@@ -404,24 +426,29 @@ fn protected_sets<'c>(
     last: &[&'c BackupCandidate],
 ) -> Vec<Vec<&'c BackupCandidate>> {
     const USUALLY_KEPT: usize = 2;
-    let proven = candidates.iter().filter(|one| one.verified && !one.held);
-    let Some(newest) = proven.clone().max_by_key(|one| one.order()) else {
+    let verified = candidates
+        .iter()
+        .filter(|backup| backup.verified && !backup.held);
+    let Some(newest) = verified.clone().max_by_key(|backup| backup.order()) else {
         // The newest corrupt backup may be all that remains.
         let newest = candidates.iter().max_by_key(|candidate| candidate.order());
         return vec![newest.into_iter().collect()];
     };
-    let mut running: Vec<_> = proven.filter(|one| one.life == newest.life).collect();
-    running.sort_by_key(|one| Reverse(one.order()));
-    running.truncate(USUALLY_KEPT);
-    let is_former = |one: &&BackupCandidate| one.life != newest.life;
-    let former = last.iter().copied().filter(is_former);
-    let has_just_ended = |one: &&BackupCandidate| ended_within_days(one, newest, JUST_LOST_DAYS);
-    let mut just_lost: Vec<_> = former.filter(has_just_ended).collect();
-    just_lost.sort_by_key(|one| Reverse(one.order()));
+    let mut current: Vec<_> = verified
+        .filter(|backup| backup.incarnation == newest.incarnation)
+        .collect();
+    current.sort_by_key(|backup| Reverse(backup.order()));
+    current.truncate(USUALLY_KEPT);
+    let is_previous = |backup: &&BackupCandidate| backup.incarnation != newest.incarnation;
+    let previous = last.iter().copied().filter(is_previous);
+    let has_just_ended =
+        |backup: &&BackupCandidate| ended_within_days(backup, newest, JUST_LOST_DAYS);
+    let mut just_lost: Vec<_> = previous.filter(has_just_ended).collect();
+    just_lost.sort_by_key(|backup| Reverse(backup.order()));
     // While the current etcd is empty, this is the data that preceded it.
     let with_data = last.first().copied().unwrap_or(newest);
-    let mut choices = vec![[&running[..], &just_lost, &[with_data]].concat()];
-    if just_lost.is_empty() && running.contains(&with_data) {
+    let mut choices = vec![[&current[..], &just_lost, &[with_data]].concat()];
+    if just_lost.is_empty() && current.contains(&with_data) {
         return choices;
     }
     loop {
@@ -440,10 +467,13 @@ fn take_until_freed(
     freed_by: &impl Fn(&[&str]) -> u64,
     lost: &[&BackupCandidate],
 ) -> Result<Vec<BackupRemoval>, u64> {
-    let names: Vec<_> = removable.iter().map(|one| one.name.as_str()).collect();
-    let most_bytes = freed_by(&names);
-    if most_bytes < shortage_bytes {
-        return Err(most_bytes);
+    let names: Vec<_> = removable
+        .iter()
+        .map(|backup| backup.name.as_str())
+        .collect();
+    let max_bytes = freed_by(&names);
+    if max_bytes < shortage_bytes {
+        return Err(max_bytes);
     }
     let mut freed_bytes = 0u64;
     let mut removed = Vec::new();
@@ -451,7 +481,7 @@ fn take_until_freed(
         if freed_bytes >= shortage_bytes {
             break;
         }
-        let together_bytes = freed_by(names.get(..number).unwrap_or(&names));
+        let total_bytes = freed_by(names.get(..number).unwrap_or(&names));
         let reason = if lost.contains(candidate) {
             "not enough free disk space (this was the last backup taken before etcd was reset \
              or restored)"
@@ -459,10 +489,10 @@ fn take_until_freed(
             "not enough free disk space"
         };
         removed.push(BackupRemoval {
-            disk_bytes: together_bytes.saturating_sub(freed_bytes),
+            disk_bytes: total_bytes.saturating_sub(freed_bytes),
             ..removal(candidate, reason.into())
         });
-        freed_bytes = together_bytes;
+        freed_bytes = total_bytes;
     }
     Ok(removed)
 }

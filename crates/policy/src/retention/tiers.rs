@@ -25,18 +25,18 @@ pub const MAX_PERIODS: u64 = 100;
 
 /// The numbers of most recent hours and days whose first backup is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RetentionTiers {
+pub struct RetentionTierCounts {
     pub hourly: u64,
     pub daily: u64,
 }
 
-impl RetentionTiers {
-    pub const DEFAULT: RetentionTiers = RetentionTiers {
+impl RetentionTierCounts {
+    pub const DEFAULT: RetentionTierCounts = RetentionTierCounts {
         hourly: 24,
         daily: 7,
     };
 
-    pub const NONE: RetentionTiers = RetentionTiers {
+    pub const NONE: RetentionTierCounts = RetentionTierCounts {
         hourly: 0,
         daily: 0,
     };
@@ -44,7 +44,7 @@ impl RetentionTiers {
 
 /// The user's settings for tiered retention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum TieredRetention {
+pub enum TieredRetentionSettings {
     /// Existing tiered backups are retained, and none are added.
     #[default]
     Unchanged,
@@ -55,8 +55,8 @@ pub enum TieredRetention {
     },
 }
 
-impl TieredRetention {
-    pub const DEFAULT: TieredRetention = TieredRetention::Kept {
+impl TieredRetentionSettings {
+    pub const DEFAULT: TieredRetentionSettings = TieredRetentionSettings::Kept {
         hourly: None,
         daily: None,
     };
@@ -70,47 +70,47 @@ impl TieredRetention {
     pub fn rules(
         self,
         policy: RetentionLimit,
-        cost: TierCost,
+        cost: TieredBackupCost,
         has_space: bool,
-    ) -> Option<TierRules> {
-        let TieredRetention::Kept { hourly, daily } = self else {
+    ) -> Option<EffectiveTierRules> {
+        let TieredRetentionSettings::Kept { hourly, daily } = self else {
             return None;
         };
-        let shares_pages = cost == TierCost::SharedPages;
+        let shares_pages = cost == TieredBackupCost::SharedPages;
         // Unlimited retention also keeps all tiered backups.
         if policy == RetentionLimit::None {
             return None;
         }
         let is_by_number = matches!(policy, RetentionLimit::Number(_));
-        let usual = if is_by_number {
-            RetentionTiers::DEFAULT
+        let defaults = if is_by_number {
+            RetentionTierCounts::DEFAULT
         } else {
-            RetentionTiers::NONE
+            RetentionTierCounts::NONE
         };
-        if self == TieredRetention::DEFAULT {
+        if self == TieredRetentionSettings::DEFAULT {
             let daily = match cost {
-                TierCost::SharedPages => usual.daily,
-                TierCost::WholeBackups { fitting } => fitting.min(usual.daily),
+                TieredBackupCost::SharedPages => defaults.daily,
+                TieredBackupCost::FullBackups { fitting } => fitting.min(defaults.daily),
             };
-            return Some(TierRules {
-                tiers: RetentionTiers { daily, ..usual },
+            return Some(EffectiveTierRules {
+                tiers: RetentionTierCounts { daily, ..defaults },
                 added: match (has_space, shares_pages) {
-                    (false, _) => RetentionTiers::NONE,
-                    (true, true) => usual,
-                    (true, false) => RetentionTiers { hourly: 0, daily },
+                    (false, _) => RetentionTierCounts::NONE,
+                    (true, true) => defaults,
+                    (true, false) => RetentionTierCounts { hourly: 0, daily },
                 },
             });
         }
-        let usual = if shares_pages {
-            usual
+        let defaults = if shares_pages {
+            defaults
         } else {
-            RetentionTiers::NONE
+            RetentionTierCounts::NONE
         };
-        let tiers = RetentionTiers {
-            hourly: hourly.unwrap_or(usual.hourly),
-            daily: daily.unwrap_or(usual.daily),
+        let tiers = RetentionTierCounts {
+            hourly: hourly.unwrap_or(defaults.hourly),
+            daily: daily.unwrap_or(defaults.daily),
         };
-        Some(TierRules {
+        Some(EffectiveTierRules {
             tiers,
             added: tiers,
         })
@@ -119,28 +119,28 @@ impl TieredRetention {
 
 /// The disk cost of one tiered backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TierCost {
+pub enum TieredBackupCost {
     /// Only its changed pages.
     SharedPages,
     /// Its full size. `fitting` backups fit in the share of the disk that the tiers may use.
-    WholeBackups { fitting: u64 },
+    FullBackups { fitting: u64 },
 }
 
 /// The effective rules for tiered retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TierRules {
+pub struct EffectiveTierRules {
     /// The tiers to retain.
-    pub tiers: RetentionTiers,
+    pub tiers: RetentionTierCounts,
     /// The tiers into which backups are promoted. Existing backups may exceed these, until a backup
     /// run needs their space.
-    pub added: RetentionTiers,
+    pub added: RetentionTierCounts,
 }
 
 /// The complete retention settings: a limit for recent backups, and the tiers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetentionConfig {
     pub policy: RetentionLimit,
-    pub history: TieredRetention,
+    pub history: TieredRetentionSettings,
 }
 
 impl RetentionConfig {
@@ -149,7 +149,7 @@ impl RetentionConfig {
     pub fn without_tiers(policy: RetentionLimit) -> Self {
         RetentionConfig {
             policy,
-            history: TieredRetention::Unchanged,
+            history: TieredRetentionSettings::Unchanged,
         }
     }
 }
@@ -164,7 +164,7 @@ pub fn tiered_origin(origin: &str) -> String {
 pub struct RetentionDecision {
     pub removals: Vec<BackupRemoval>,
     /// The names of the backups to promote.
-    pub taken_over: Vec<String>,
+    pub promoted: Vec<String>,
 }
 
 /// Decides which of `removals` to promote instead, and which tiered backups have expired.
@@ -173,14 +173,14 @@ pub fn apply_tiers(
     candidates: &[BackupCandidate],
     removals: Vec<BackupRemoval>,
     origin: &str,
-    rules: TierRules,
+    rules: EffectiveTierRules,
 ) -> RetentionDecision {
     let added = tier_members(candidates, origin, rules.added);
-    let wanted = tier_members(candidates, origin, rules.tiers);
+    let retained = tier_members(candidates, origin, rules.tiers);
     let mut decision = RetentionDecision::default();
     for removal in removals {
         if added.contains(removal.name.as_str()) {
-            decision.taken_over.push(removal.name)
+            decision.promoted.push(removal.name)
         } else {
             decision.removals.push(removal)
         }
@@ -190,21 +190,24 @@ pub fn apply_tiers(
         let is_own = candidate.history_of.as_deref() == Some(origin);
         is_own && !candidate.held && !last.contains(candidate)
     });
-    let (young, old): (Vec<_>, Vec<_>) =
-        history.partition(|candidate| wanted.contains(candidate.name.as_str()));
-    let RetentionTiers { hourly, daily } = rules.tiers;
+    let (within, excess): (Vec<_>, Vec<_>) =
+        history.partition(|candidate| retained.contains(candidate.name.as_str()));
+    let RetentionTierCounts { hourly, daily } = rules.tiers;
     let reason = match rules.tiers {
-        RetentionTiers::NONE => "hourly and daily retention is disabled".to_string(),
+        RetentionTierCounts::NONE => "hourly and daily retention is disabled".to_string(),
         _ => format!("exceeds the retention limits ({hourly} hourly, {daily} daily)"),
     };
-    let old = old.into_iter().map(|old| removal(old, reason.clone()));
-    decision.removals.extend(old);
+    let excess = excess
+        .into_iter()
+        .map(|excess| removal(excess, reason.clone()));
+    decision.removals.extend(excess);
     // Tiers that still receive backups displace their old ones. The others expire by age.
-    let is_leaving = |one: &&BackupCandidate| {
-        !added.contains(one.name.as_str()) && is_older_than_tiers(one, candidates, rules.tiers)
+    let is_expired = |backup: &&BackupCandidate| {
+        !added.contains(backup.name.as_str())
+            && is_older_than_tiers(backup, candidates, rules.tiers)
     };
-    let leaving = young.into_iter().filter(is_leaving);
-    let oldest = leaving.min_by_key(|candidate| candidate.order());
+    let expired = within.into_iter().filter(is_expired);
+    let oldest = expired.min_by_key(|candidate| candidate.order());
     let oldest = oldest.map(|oldest| {
         removal(
             oldest,
@@ -217,14 +220,16 @@ pub fn apply_tiers(
 
 /// Returns whether a backup is older than all retained hours and days.
 fn is_older_than_tiers(
-    old: &BackupCandidate,
+    backup: &BackupCandidate,
     candidates: &[BackupCandidate],
-    tiers: RetentionTiers,
+    tiers: RetentionTierCounts,
 ) -> bool {
     let (hourly, daily) = (tiers.hourly as i64, tiers.daily as i64);
     let kept_s = (hourly * SECONDS_PER_HOUR).max(daily * SECONDS_PER_DAY);
     let newest = candidates.iter().max_by_key(|candidate| candidate.order());
-    newest.is_some_and(|newest| newest.started_at.as_second() - old.started_at.as_second() > kept_s)
+    newest.is_some_and(|newest| {
+        newest.started_at.as_second() - backup.started_at.as_second() > kept_s
+    })
 }
 
 /// Returns the first backup of each retained hour and day. A corrupt tiered backup keeps its slot,
@@ -232,7 +237,7 @@ fn is_older_than_tiers(
 fn tier_members<'c>(
     candidates: &'c [BackupCandidate],
     origin: &str,
-    tiers: RetentionTiers,
+    tiers: RetentionTierCounts,
 ) -> BTreeSet<&'c str> {
     let is_own = |candidate: &&BackupCandidate| {
         !candidate.held
@@ -242,21 +247,21 @@ fn tier_members<'c>(
             }
     };
     let own = || candidates.iter().filter(is_own);
-    let whole = own().filter(|candidate| candidate.verified);
+    let intact = own().filter(|candidate| candidate.verified);
     let all = own().filter(|candidate| candidate.verified || candidate.history_of.is_some());
-    let mut wanted = first_per_period(whole.collect(), tiers);
-    wanted.extend(first_per_period(all.collect(), tiers));
-    wanted
+    let mut retained = first_per_period(intact.collect(), tiers);
+    retained.extend(first_per_period(all.collect(), tiers));
+    retained
 }
 
 /// Returns each incarnation's first backup in each retained period, because the change log can only
 /// roll forward within an incarnation. Several restores in one night displace no earlier days.
 fn first_per_period(
     mut newest_first: Vec<&BackupCandidate>,
-    tiers: RetentionTiers,
+    tiers: RetentionTierCounts,
 ) -> BTreeSet<&str> {
-    newest_first.sort_by_key(|one| Reverse(one.order()));
-    let mut wanted = BTreeSet::new();
+    newest_first.sort_by_key(|backup| Reverse(backup.order()));
+    let mut retained = BTreeSet::new();
     for (seconds, number) in [
         (SECONDS_PER_HOUR, tiers.hourly),
         (SECONDS_PER_DAY, tiers.daily),
@@ -266,15 +271,15 @@ fn first_per_period(
         let mut firsts: BTreeMap<(usize, i64), &str> = BTreeMap::new();
         for candidate in &newest_first {
             // A backup that is currently unreadable probably belongs to the current incarnation.
-            let life = candidate.life.unwrap_or_default();
-            let own = period(candidate.started_at);
+            let incarnation = candidate.incarnation.unwrap_or_default();
+            let bucket = period(candidate.started_at);
             // The last insertion is the period's first backup.
-            if periods.contains(&own) || (periods.len() as u64) < number {
-                periods.insert(own);
-                firsts.insert((life, own), &candidate.name);
+            if periods.contains(&bucket) || (periods.len() as u64) < number {
+                periods.insert(bucket);
+                firsts.insert((incarnation, bucket), &candidate.name);
             }
         }
-        wanted.extend(firsts.into_values());
+        retained.extend(firsts.into_values());
     }
-    wanted
+    retained
 }

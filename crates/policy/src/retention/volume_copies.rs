@@ -5,14 +5,14 @@ use crate::retention::rules::{BackupCandidate, BackupRemoval, removals_for_space
 
 /// A backup on the node or on the volume. A copy has the name and metadata of its original.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ListedBackup<'l> {
+pub struct VolumeCopyCandidate<'l> {
     pub name: &'l str,
     pub record: &'l BackupMetadata,
 }
 
-impl ListedBackup<'_> {
+impl VolumeCopyCandidate<'_> {
     /// Also compares checksums, because a quickly recreated repository can reuse a name.
-    fn is_copy_of(&self, other: &ListedBackup<'_>) -> bool {
+    fn is_copy_of(&self, other: &VolumeCopyCandidate<'_>) -> bool {
         self.name == other.name && self.record.sha256 == other.record.sha256
     }
 
@@ -29,10 +29,11 @@ impl ListedBackup<'_> {
 /// clock may have been wrong.
 #[must_use]
 pub fn select_to_copy<'b>(
-    backups: &[ListedBackup<'b>],
-    copies: &[ListedBackup<'_>],
-) -> Vec<ListedBackup<'b>> {
-    let has_copy = |backup: &ListedBackup<'_>| copies.iter().any(|copy| copy.is_copy_of(backup));
+    backups: &[VolumeCopyCandidate<'b>],
+    copies: &[VolumeCopyCandidate<'_>],
+) -> Vec<VolumeCopyCandidate<'b>> {
+    let has_copy =
+        |backup: &VolumeCopyCandidate<'_>| copies.iter().any(|copy| copy.is_copy_of(backup));
     let newer = backups.iter().take_while(|backup| !has_copy(backup));
     let mut new: Vec<_> = newer.filter(|backup| backup.is_wanted()).copied().collect();
     new.reverse();
@@ -75,9 +76,9 @@ mod tests {
         record
     }
 
-    fn listed<'l>(all: &'l [(&'l str, BackupMetadata)]) -> Vec<ListedBackup<'l>> {
+    fn listed<'l>(all: &'l [(&'l str, BackupMetadata)]) -> Vec<VolumeCopyCandidate<'l>> {
         let all = all.iter();
-        all.map(|(name, record)| ListedBackup { name, record })
+        all.map(|(name, record)| VolumeCopyCandidate { name, record })
             .collect()
     }
 
@@ -126,10 +127,10 @@ mod tests {
                 member_id: record.member.id.clone(),
                 revision: 1,
                 cluster_uid: None,
-                recorded_life: None,
+                recorded_incarnation: None,
                 keys: 1,
                 consistent_index: None,
-                life: Some(0),
+                incarnation: Some(0),
                 verified: true,
                 held: false,
                 disk_bytes: 10,

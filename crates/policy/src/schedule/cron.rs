@@ -38,7 +38,7 @@ pub struct CronFields {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("schedule {schedule:?}: {problem}")]
-pub struct ScheduleError {
+pub struct ParseScheduleError {
     pub schedule: String,
     pub problem: String,
 }
@@ -90,8 +90,8 @@ const DAY_OF_WEEK: FieldBounds = FieldBounds {
 
 impl Schedule {
     /// Parses five fields, a descriptor such as `@hourly`, or `@every 90s`.
-    pub fn parse(text: &str) -> Result<Self, ScheduleError> {
-        let error = |problem: String| ScheduleError {
+    pub fn parse(text: &str) -> Result<Self, ParseScheduleError> {
+        let error = |problem: String| ParseScheduleError {
             schedule: text.into(),
             problem,
         };
@@ -225,7 +225,7 @@ pub fn surprising_schedule_warning(schedule: &str) -> Option<String> {
              not only when both do"
         ));
     }
-    for (field, span, unit, above) in [(minute, 60, "m", "hour"), (hour, 24, "h", "day")] {
+    for (field, span, unit, parent_unit) in [(minute, 60, "m", "hour"), (hour, 24, "h", "day")] {
         let step = field
             .strip_prefix("*/")
             .and_then(|step| step.parse::<u32>().ok());
@@ -236,7 +236,7 @@ pub fn surprising_schedule_warning(schedule: &str) -> Option<String> {
                 .collect();
             return Some(format!(
                 "{schedule:?} does not run every {step}{unit}. The step restarts every \
-                 {above}, so \"*/{step}\" is the same as \"{}\". For a fixed interval, use \
+                 {parent_unit}, so \"*/{step}\" is the same as \"{}\". For a fixed interval, use \
                  @every {step}{unit}",
                 at.join(",")
             ));
@@ -346,11 +346,11 @@ fn parse_go_duration(text: &str) -> Option<Duration> {
     let mut total_s = 0.0;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, behind) = rest.split_at(digits);
-        let unit_len = behind
+        let (number, tail) = rest.split_at(digits);
+        let unit_len = tail
             .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(unit_len);
+            .unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
         let unit_s = match unit {
             "h" => 3600.0,
             "m" => 60.0,
@@ -361,7 +361,7 @@ fn parse_go_duration(text: &str) -> Option<Duration> {
             _ => return None,
         };
         total_s += number.parse::<f64>().ok()? * unit_s;
-        rest = behind;
+        rest = tail;
     }
     if text.is_empty() {
         return None;

@@ -20,7 +20,7 @@ pub struct DefragWindow {
     "{0:?} is not a valid maintenance window; expected start and end times at least 30 \
      minutes apart, such as 02:00-05:00"
 )]
-pub struct ParseWindowError(String);
+pub struct ParseDefragWindowError(String);
 
 impl DefragWindow {
     #[must_use]
@@ -36,9 +36,9 @@ impl DefragWindow {
 }
 
 impl FromStr for DefragWindow {
-    type Err = ParseWindowError;
+    type Err = ParseDefragWindowError;
 
-    fn from_str(text: &str) -> Result<Self, ParseWindowError> {
+    fn from_str(text: &str) -> Result<Self, ParseDefragWindowError> {
         let minute = |text: &str| {
             let (hour, minute) = text.trim().split_once(':')?;
             let is_number = |part: &str| {
@@ -48,8 +48,8 @@ impl FromStr for DefragWindow {
                 return None;
             }
             let (hour, minute) = (hour.parse::<u16>().ok()?, minute.parse::<u16>().ok()?);
-            let all = hour * 60 + minute;
-            (minute < 60 && all <= MINUTES_PER_DAY).then_some(all)
+            let total = hour * 60 + minute;
+            (minute < 60 && total <= MINUTES_PER_DAY).then_some(total)
         };
         let window = || {
             let (from, to) = text.trim().split_once(['-', '–'])?;
@@ -59,7 +59,7 @@ impl FromStr for DefragWindow {
             let is_long_enough = minutes >= MIN_MINUTES || is_day;
             (is_long_enough && from < MINUTES_PER_DAY).then_some(DefragWindow { from, to })
         };
-        window().ok_or_else(|| ParseWindowError(text.chars().take(40).collect()))
+        window().ok_or_else(|| ParseDefragWindowError(text.chars().take(40).collect()))
     }
 }
 

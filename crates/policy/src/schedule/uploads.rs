@@ -17,48 +17,52 @@ pub struct ZonedSchedule {
     pub zone: TimeZone,
 }
 
-/// Returns whether to upload the newest verified backup now. `newest` and `copied` are the start
+/// Returns whether to upload the newest verified backup now. `newest` and `uploaded` are the start
 /// times of that backup and of the last uploaded one.
 #[must_use]
 pub fn is_due(
-    copies: &ZonedSchedule,
+    uploads: &ZonedSchedule,
     newest: Timestamp,
-    copied: Option<Timestamp>,
+    uploaded: Option<Timestamp>,
     now: Timestamp,
 ) -> bool {
     // Resume uploads immediately if the clock used to be ahead.
-    let copied = copied.filter(|copied| copied.duration_since(now) <= MAX_CLOCK_SKEW);
-    let Some(copied) = copied else { return true };
-    let Some(due) = copies.schedule.last_due(now, &copies.zone) else {
+    let uploaded = uploaded.filter(|uploaded| uploaded.duration_since(now) <= MAX_CLOCK_SKEW);
+    let Some(uploaded) = uploaded else {
+        return true;
+    };
+    let Some(due) = uploads.schedule.last_due(now, &uploads.zone) else {
         return false;
     };
     let has_waited = || {
         let before = |due: Timestamp| {
             let before = due.checked_sub(SignedDuration::from_secs(1)).ok()?;
-            copies.schedule.last_due(before, &copies.zone)
+            uploads.schedule.last_due(before, &uploads.zone)
         };
         // Uploads can be due so often that the matching backup is never ready in time.
         let is_late = before(due).and_then(before);
-        now.duration_since(due) >= MAX_WAIT_FOR_BACKUP || is_late.is_some_and(|late| copied < late)
+        now.duration_since(due) >= MAX_WAIT_FOR_BACKUP
+            || is_late.is_some_and(|late| uploaded < late)
     };
-    copied < due && newest > copied && (newest >= due || has_waited())
+    uploaded < due && newest > uploaded && (newest >= due || has_waited())
 }
 
 /// Returns when off-site backups become stale. `waits_since` is when the first backup after the
 /// last upload was verified, if there is one.
 #[must_use]
 pub fn stale_at(
-    copies: &ZonedSchedule,
+    uploads: &ZonedSchedule,
     backups: Option<&ZonedSchedule>,
-    copied_at: Timestamp,
+    uploaded_at: Timestamp,
     waits_since: Option<Timestamp>,
 ) -> Option<Timestamp> {
-    let by =
+    let stale_by =
         |times: &ZonedSchedule, since| freshness::stale_at(&times.schedule, &times.zone, since);
     match waits_since {
-        Some(since) => by(copies, since.max(copied_at)),
+        Some(since) => stale_by(uploads, since.max(uploaded_at)),
         // The next upload needs a new backup first, and backups may be less frequent.
-        None => by(copies, copied_at).max(backups.and_then(|backups| by(backups, copied_at))),
+        None => stale_by(uploads, uploaded_at)
+            .max(backups.and_then(|backups| stale_by(backups, uploaded_at))),
     }
 }
 
@@ -79,8 +83,8 @@ mod tests {
 
     #[test]
     fn uploads_immediately_then_hourly() {
-        let due = |newest, copied: Option<&str>, now| {
-            is_due(&times("@hourly"), at(newest), copied.map(at), at(now))
+        let due = |newest, uploaded: Option<&str>, now| {
+            is_due(&times("@hourly"), at(newest), uploaded.map(at), at(now))
         };
         assert!(due("02:35:01", None, "02:35:20"));
         assert!(!due("02:40:01", Some("02:35:01"), "02:41:00"));
@@ -99,9 +103,9 @@ mod tests {
 
     #[test]
     fn frequent_uploads_do_not_wait_for_late_backups() {
-        let due = |newest, copied| {
-            let copies = times("@every 2s");
-            is_due(&copies, at(newest), Some(at(copied)), at("03:00:10"))
+        let due = |newest, uploaded| {
+            let uploads = times("@every 2s");
+            is_due(&uploads, at(newest), Some(at(uploaded)), at("03:00:10"))
         };
         assert!(due("03:00:06", "03:00:03"));
         assert!(!due("03:00:09", "03:00:06"));
@@ -111,8 +115,8 @@ mod tests {
     #[test]
     fn stale_only_after_two_missed_uploads() {
         let daily = times("0 3 * * *");
-        let stale = |copied, waits: Option<&str>| {
-            stale_at(&times("@hourly"), Some(&daily), at(copied), waits.map(at))
+        let stale = |uploaded, waits: Option<&str>| {
+            stale_at(&times("@hourly"), Some(&daily), at(uploaded), waits.map(at))
         };
         assert_eq!(stale("03:01:00", Some("03:30:00")), Some(at("05:02:00")));
         let next_days = "2026-11-24T03:02:00Z".parse().unwrap();

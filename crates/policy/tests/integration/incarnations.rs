@@ -6,14 +6,16 @@ use policy::incarnation::{HistoryComparison, assign_incarnations, incarnation_na
 use policy::retention::rules::{
     BackupCandidate, RecordedIncarnation, RetentionLimit, removals_for_space, select_removals,
 };
-use policy::retention::tiers::{RetentionTiers, TierRules, apply_tiers, tiered_origin};
+use policy::retention::tiers::{
+    EffectiveTierRules, RetentionTierCounts, apply_tiers, tiered_origin,
+};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 const KEPT: u64 = 3;
 /// The maximum number of incarnations that retention tracks.
 const LIVES: usize = 16;
-const TIERS: RetentionTiers = RetentionTiers {
+const TIERS: RetentionTierCounts = RetentionTierCounts {
     hourly: 2,
     daily: 2,
 };
@@ -124,7 +126,7 @@ struct World {
     made: u64,
     writes: u64,
     /// The number of the current incarnation.
-    life: u32,
+    incarnation: u32,
     candidates: Vec<BackupCandidate>,
     /// The content and incarnation of every backup, including removed ones.
     content: BTreeMap<String, (Cluster, u32)>,
@@ -143,7 +145,7 @@ impl World {
             now: "2026-11-22T00:00:00Z".parse().unwrap(),
             made: 0,
             writes: 0,
-            life: 0,
+            incarnation: 0,
             candidates: Vec::new(),
             content: BTreeMap::new(),
             damaged: Vec::new(),
@@ -162,7 +164,7 @@ impl World {
     fn begin_again(&mut self, cluster: Cluster) {
         self.before = cluster.clone();
         self.cluster = cluster;
-        self.life += 1;
+        self.incarnation += 1;
     }
 
     /// Picks a backup to restore. Users only restore backups that have data.
@@ -206,7 +208,7 @@ impl World {
                 if let Some(mut restored) = self.chosen(from) {
                     restored.index = 4;
                     restored.revision += 1000;
-                    restored.cluster_id = format!("restored {}", self.life);
+                    restored.cluster_id = format!("restored {}", self.incarnation);
                     restored.member_id = format!("m of {}", restored.cluster_id);
                     self.restore(restored);
                 }
@@ -249,15 +251,15 @@ impl World {
             member_id: content.member_id.clone(),
             revision: content.revision,
             cluster_uid: None,
-            recorded_life: None,
+            recorded_incarnation: None,
             keys: 1,
             consistent_index: Some(content.index),
-            life: Some(0),
+            incarnation: Some(0),
             verified: true,
             held: false,
             disk_bytes: 1,
         });
-        self.content.insert(name, (content, self.life));
+        self.content.insert(name, (content, self.incarnation));
         self.prune();
     }
 
@@ -286,7 +288,7 @@ impl World {
         assign_incarnations(&mut self.candidates, &compare);
         // Older versions record no incarnation, and a node can have backups of both kinds.
         if let Some(new) = self.candidates.last()
-            && new.recorded_life.is_none()
+            && new.recorded_incarnation.is_none()
             && new.sequence % 3 != 0
         {
             let first = incarnation_name(new, "n", &self.candidates, &compare);
@@ -296,17 +298,17 @@ impl World {
                 since: Timestamp::UNIX_EPOCH,
             });
             if let Some(new) = self.candidates.last_mut() {
-                new.recorded_life = recorded;
+                new.recorded_incarnation = recorded;
             }
         }
         let removals = select_removals(&self.candidates, RetentionLimit::Number(KEPT), None, |_| 0);
-        let rules = TierRules {
+        let rules = EffectiveTierRules {
             tiers: TIERS,
             added: TIERS,
         };
         let decision = apply_tiers(&self.candidates, removals, "default", rules);
         for candidate in &mut self.candidates {
-            if decision.taken_over.contains(&candidate.name) {
+            if decision.promoted.contains(&candidate.name) {
                 candidate.history_of = Some("default".into());
                 candidate.origin = tiered_origin("default");
             }
@@ -320,13 +322,13 @@ impl World {
     fn check(&self) {
         let mut last: BTreeMap<u32, &String> = BTreeMap::new();
         let number = |name: &str| name[1..].parse::<u64>().unwrap();
-        for (name, (_, life)) in &self.content {
-            let known = last.entry(*life).or_insert(name);
+        for (name, (_, incarnation)) in &self.content {
+            let known = last.entry(*incarnation).or_insert(name);
             if number(name) > number(known) {
                 *known = name;
             }
         }
-        for (life, name) in last.iter().rev().take(LIVES) {
+        for (incarnation, name) in last.iter().rev().take(LIVES) {
             let lost = &self.content[*name].0;
             // An earlier backup of the same data may stand in for a corrupt one.
             let is_damaged = self.damaged.contains(name);
@@ -334,7 +336,7 @@ impl World {
             let mut kept = self.candidates.iter().map(|one| &self.content[&one.name].0);
             assert!(
                 kept.any(|one| one.contains(lost) || is_damaged && is_earlier(one)),
-                "{name}, the last backup of life {life}, was removed: {:?}",
+                "{name}, the last backup of incarnation {incarnation}, was removed: {:?}",
                 self.candidates
             );
         }

@@ -25,10 +25,10 @@ fn candidate(
         member_id: "m".into(),
         revision: 10 + sequence as i64,
         cluster_uid: None,
-        recorded_life: None,
+        recorded_incarnation: None,
         keys: 1,
         consistent_index: None,
-        life: Some(0),
+        incarnation: Some(0),
         verified,
         held: false,
         disk_bytes,
@@ -36,7 +36,7 @@ fn candidate(
 }
 
 /// Assigns incarnations from the metadata alone.
-fn with_lives(candidates: &[BackupCandidate]) -> Vec<BackupCandidate> {
+fn with_incarnations(candidates: &[BackupCandidate]) -> Vec<BackupCandidate> {
     let mut candidates = candidates.to_vec();
     assign_incarnations(&mut candidates, &|_, _| HistoryComparison::Same);
     candidates
@@ -47,10 +47,15 @@ fn names(
     policy: RetentionLimit,
     origin: Option<&str>,
 ) -> Vec<String> {
-    select_removals(&with_lives(candidates), policy, origin, freed(candidates))
-        .into_iter()
-        .map(|removal| removal.name)
-        .collect()
+    select_removals(
+        &with_incarnations(candidates),
+        policy,
+        origin,
+        freed(candidates),
+    )
+    .into_iter()
+    .map(|removal| removal.name)
+    .collect()
 }
 
 #[test]
@@ -130,7 +135,7 @@ fn previous_clusters_are_kept_for_a_week_then_only_two() {
     let gone = ["b0", "b1", "b2", "b3", "b4", "b5", "b6"];
     assert_eq!(names(&all, RetentionLimit::Number(3), None), gone);
     for one in &mut all[9..] {
-        one.recorded_life = Some(RecordedIncarnation {
+        one.recorded_incarnation = Some(RecordedIncarnation {
             node: "n".into(),
             first: "b".into(),
             since: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(7 * 24),
@@ -273,7 +278,7 @@ fn low_space_spares_a_lost_clusters_last_backup_for_a_day() {
     assert_eq!(for_space(&all, 30), ["b1", "b292", "b2"]);
     assert_eq!(for_space(&all, 31), ["b1", "b292", "b2", "b3"]);
     assert_eq!(
-        removals_for_space(&with_lives(&all), 41, freed(&all)),
+        removals_for_space(&with_incarnations(&all), 41, freed(&all)),
         Err(40)
     );
 }
@@ -301,7 +306,7 @@ fn backups_never_stop_because_the_disk_is_full_of_lost_clusters() {
     // The running cluster has the highest priority, then the most recently lost one.
     assert_eq!(for_space(&twice, 20), ["b3", "b1"]);
     assert_eq!(for_space(&twice, 30), ["b3", "b1", "b2"]);
-    let all = with_lives(&twice);
+    let all = with_incarnations(&twice);
     assert_eq!(removals_for_space(&all, 31, freed(&all)), Err(30));
     // Backups of an empty etcd are worth less than those from before it was emptied.
     let mut emptied = of(&["lost", "lost", "lost"]);
@@ -351,7 +356,7 @@ fn emptied_etcd_never_displaces_the_last_backup_with_data() {
     assert_eq!(for_space(&all, 30), ["b1", "b2", "b4"]);
     assert_eq!(for_space(&all, 50), ["b1", "b2", "b4", "b5", "b6"]);
     assert_eq!(
-        removals_for_space(&with_lives(&all), 51, freed(&all)),
+        removals_for_space(&with_incarnations(&all), 51, freed(&all)),
         Err(50)
     );
 }
@@ -399,7 +404,7 @@ fn low_space_removes_tiered_backups_first() {
 }
 
 fn for_space(all: &[BackupCandidate], shortage_bytes: u64) -> Vec<String> {
-    let gone = removals_for_space(&with_lives(all), shortage_bytes, freed(all)).unwrap();
+    let gone = removals_for_space(&with_incarnations(all), shortage_bytes, freed(all)).unwrap();
     gone.into_iter().map(|removal| removal.name).collect()
 }
 
@@ -484,7 +489,7 @@ fn offsite_keeps_each_lost_clusters_last_verified_backup() {
         all.map(|(n, cluster)| candidate(n, "default", cluster, true, 10))
             .collect()
     };
-    let last = |all: &[BackupCandidate]| last_of_previous_incarnations(&with_lives(all));
+    let last = |all: &[BackupCandidate]| last_of_previous_incarnations(&with_incarnations(all));
     assert_eq!(last(&of(&["runs", "runs"])), [""; 0]);
     let mut all = of(&["lost", "lost", "lost", "tried", "runs"]);
     assert_eq!(last(&all), ["b4", "b3"]);

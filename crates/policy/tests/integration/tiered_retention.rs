@@ -3,22 +3,23 @@
 use jiff::{SignedDuration, Timestamp};
 use policy::retention::rules::{BackupCandidate, RetentionLimit, select_removals};
 use policy::retention::tiers::{
-    RetentionTiers, TierCost, TierRules, TieredRetention, apply_tiers, tiered_origin,
+    EffectiveTierRules, RetentionTierCounts, TieredBackupCost, TieredRetentionSettings,
+    apply_tiers, tiered_origin,
 };
 
-const RULES: TierRules = TierRules {
-    tiers: RetentionTiers::DEFAULT,
-    added: RetentionTiers::DEFAULT,
+const RULES: EffectiveTierRules = EffectiveTierRules {
+    tiers: RetentionTierCounts::DEFAULT,
+    added: RetentionTierCounts::DEFAULT,
 };
 
 /// The repository of a server that takes a backup every five minutes and keeps three.
 struct Repository {
     candidates: Vec<BackupCandidate>,
-    rules: Option<TierRules>,
+    rules: Option<EffectiveTierRules>,
 }
 
 impl Repository {
-    fn new(rules: Option<TierRules>) -> Self {
+    fn new(rules: Option<EffectiveTierRules>) -> Self {
         Repository {
             candidates: Vec::new(),
             rules,
@@ -37,10 +38,10 @@ impl Repository {
             member_id: "m".into(),
             revision: sequence as i64,
             cluster_uid: None,
-            recorded_life: None,
+            recorded_incarnation: None,
             keys: 1,
             consistent_index: None,
-            life: Some(0),
+            incarnation: Some(0),
             verified: true,
             held: false,
             disk_bytes: 1,
@@ -51,15 +52,15 @@ impl Repository {
             Some("default"),
             |_| 0,
         );
-        let (removals, taken_over) = match self.rules {
+        let (removals, promoted) = match self.rules {
             None => (removals, Vec::new()),
             Some(rules) => {
                 let decision = apply_tiers(&self.candidates, removals, "default", rules);
-                (decision.removals, decision.taken_over)
+                (decision.removals, decision.promoted)
             }
         };
         for candidate in &mut self.candidates {
-            if taken_over.contains(&candidate.name) {
+            if promoted.contains(&candidate.name) {
                 candidate.history_of = Some("default".into());
                 candidate.origin = tiered_origin("default");
             }
@@ -168,9 +169,9 @@ fn unset_tiers_keep_tiered_backups_and_zero_tiers_remove_them() {
     all.rules = None;
     all.back_up(now);
     assert_eq!(all.history(), before);
-    all.rules = Some(TierRules {
-        tiers: RetentionTiers::NONE,
-        added: RetentionTiers::NONE,
+    all.rules = Some(EffectiveTierRules {
+        tiers: RetentionTierCounts::NONE,
+        added: RetentionTierCounts::NONE,
     });
     all.back_up(now);
     assert_eq!(all.history(), [""; 0]);
@@ -196,41 +197,45 @@ fn held_and_unverified_backups_are_not_promoted() {
 #[test]
 fn default_tiers_apply_when_cheap_and_retaining_by_number() {
     let number = RetentionLimit::Number(3);
-    let rules = TieredRetention::DEFAULT.rules(number, TierCost::SharedPages, true);
+    let rules = TieredRetentionSettings::DEFAULT.rules(number, TieredBackupCost::SharedPages, true);
     assert_eq!(rules, Some(RULES));
-    let short = TierRules {
-        added: RetentionTiers::NONE,
+    let short = EffectiveTierRules {
+        added: RetentionTierCounts::NONE,
         ..RULES
     };
-    let rules = TieredRetention::DEFAULT.rules(number, TierCost::SharedPages, false);
+    let rules =
+        TieredRetentionSettings::DEFAULT.rules(number, TieredBackupCost::SharedPages, false);
     assert_eq!(rules, Some(short));
     // A size limit applies to all backups together.
     let by_size = RetentionLimit::SizeBytes(1);
-    let rules = TieredRetention::DEFAULT.rules(by_size, TierCost::SharedPages, true);
-    assert_eq!(rules.unwrap().added, RetentionTiers::NONE);
-    let rules = TieredRetention::Unchanged.rules(number, TierCost::SharedPages, true);
+    let rules =
+        TieredRetentionSettings::DEFAULT.rules(by_size, TieredBackupCost::SharedPages, true);
+    assert_eq!(rules.unwrap().added, RetentionTierCounts::NONE);
+    let rules =
+        TieredRetentionSettings::Unchanged.rules(number, TieredBackupCost::SharedPages, true);
     assert_eq!(rules, None);
     // Explicit settings always apply. Unset tiers get their default, which is zero where backups
     // share no pages.
-    let kept = TieredRetention::Kept {
+    let kept = TieredRetentionSettings::Kept {
         hourly: Some(2),
         daily: None,
     };
-    for (cost, daily) in [(TierCost::SharedPages, 7), (whole(9), 0)] {
+    for (cost, daily) in [(TieredBackupCost::SharedPages, 7), (whole(9), 0)] {
         let rules = kept.rules(number, cost, false).unwrap();
-        assert_eq!(rules.tiers, RetentionTiers { hourly: 2, daily });
+        assert_eq!(rules.tiers, RetentionTierCounts { hourly: 2, daily });
         assert_eq!(rules.added, rules.tiers);
     }
 }
 
-fn whole(fitting: u64) -> TierCost {
-    TierCost::WholeBackups { fitting }
+fn whole(fitting: u64) -> TieredBackupCost {
+    TieredBackupCost::FullBackups { fitting }
 }
 
 #[test]
 fn without_shared_pages_as_many_days_are_kept_as_fit() {
     for (fitting, days) in [(0, 0), (1, 1), (3, 3), (7, 7), (100, 7)] {
-        let rules = TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), whole(fitting), true);
+        let rules =
+            TieredRetentionSettings::DEFAULT.rules(RetentionLimit::Number(3), whole(fitting), true);
         let mut all = Repository::new(rules);
         let mut now = time("2026-11-20T09:02:00Z");
         let end = time("2026-11-28T10:30:00Z");
@@ -257,8 +262,11 @@ fn low_space_neither_removes_nor_adds_tiered_backups() {
         now += SignedDuration::from_mins(5);
     }
     let before = all.history();
-    all.rules =
-        TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), TierCost::SharedPages, false);
+    all.rules = TieredRetentionSettings::DEFAULT.rules(
+        RetentionLimit::Number(3),
+        TieredBackupCost::SharedPages,
+        false,
+    );
     for _ in 0..60 {
         all.back_up(now);
         now += SignedDuration::from_mins(5);
@@ -269,13 +277,15 @@ fn low_space_neither_removes_nor_adds_tiered_backups() {
 
 #[test]
 fn first_backup_after_a_restore_is_promoted() {
-    let rules = TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), whole(7), true);
+    let rules = TieredRetentionSettings::DEFAULT.rules(RetentionLimit::Number(3), whole(7), true);
     let mut all = Repository::new(rules);
     let mut now = time("2026-11-28T09:00:00Z");
     let mut restored = None;
     for number in 0..40 {
         if number == 10 {
-            all.candidates.iter_mut().for_each(|one| one.life = Some(1));
+            all.candidates
+                .iter_mut()
+                .for_each(|one| one.incarnation = Some(1));
             restored = Some(now);
         }
         all.back_up(now);
@@ -287,7 +297,7 @@ fn first_backup_after_a_restore_is_promoted() {
 
 #[test]
 fn several_restores_in_one_night_cost_no_earlier_day() {
-    let kept = TieredRetention::Kept {
+    let kept = TieredRetentionSettings::Kept {
         hourly: Some(0),
         daily: Some(3),
     };
@@ -302,7 +312,7 @@ fn several_restores_in_one_night_cost_no_earlier_day() {
     assert_eq!(before.len(), 3, "{before:?}");
     for _ in 0..4 {
         for one in &mut all.candidates {
-            one.life = one.life.map(|life| life + 1);
+            one.incarnation = one.incarnation.map(|incarnation| incarnation + 1);
         }
         for _ in 0..5 {
             all.back_up(now);
@@ -343,7 +353,7 @@ fn corrupt_tiered_backups_stay_until_they_age_out() {
 #[test]
 fn where_all_backups_are_kept_all_history_is_kept() {
     assert_eq!(
-        TieredRetention::DEFAULT.rules(RetentionLimit::None, whole(9), true),
+        TieredRetentionSettings::DEFAULT.rules(RetentionLimit::None, whole(9), true),
         None
     );
 }
@@ -357,7 +367,7 @@ fn hourly_backups_age_out_when_page_sharing_stops() {
         now += SignedDuration::from_mins(5);
     }
     let before = all.history();
-    all.rules = TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), whole(7), true);
+    all.rules = TieredRetentionSettings::DEFAULT.rules(RetentionLimit::Number(3), whole(7), true);
     let day = SignedDuration::from_hours(24);
     all.back_up(now + day * 5);
     assert_eq!(all.history(), before);

@@ -14,17 +14,17 @@ impl DatabaseUsage {
     pub(super) fn from_backups(repository: &Repository) -> Result<Option<Self>, RepositoryError> {
         let entries = repository.entries_local_first()?;
         let records = entries.iter().filter_map(RepositoryEntry::metadata);
-        let mut proven = records.filter(|record| record.verified.contains(&Level::Content));
-        let Some(newest) = proven.next() else {
+        let mut verified = records.filter(|record| record.verified.contains(&Level::Content));
+        let Some(newest) = verified.next() else {
             return Ok(None);
         };
         let size = |record: &BackupMetadata| (record.started_at, record.snapshot.size_bytes);
-        let of_cluster =
-            proven.filter(|record| record.member.cluster_id == newest.member.cluster_id);
+        let same_cluster =
+            verified.filter(|record| record.member.cluster_id == newest.member.cluster_id);
         let space = newest.space.clone();
         Ok(Some(DatabaseUsage::from_sizes(
             size(newest),
-            of_cluster.map(size),
+            same_cluster.map(size),
             space,
         )))
     }
@@ -34,18 +34,18 @@ impl DatabaseUsage {
         before: impl Iterator<Item = (Timestamp, u64)>,
         space: Option<QuotaUsage>,
     ) -> Self {
-        let known = space.as_ref();
-        let quota_bytes = known.and_then(|space| space.quota_bytes);
+        let usage = space.as_ref();
+        let quota_bytes = usage.and_then(|space| space.quota_bytes);
         let quota_bytes = quota_bytes.filter(|quota| *quota < u64::MAX);
-        let forecast = known.and_then(|space| space.forecast.as_ref());
+        let forecast = usage.and_then(|space| space.forecast.as_ref());
         let full_in_days = forecast.map(|forecast| days_until(forecast.full_at, now));
         let oldest = before
             .filter(|(at, _)| now.duration_since(*at) >= MIN_GROWTH_PERIOD)
             .min();
-        let growth = oldest.map(|(since, had_bytes)| {
+        let growth = oldest.map(|(since, old_bytes)| {
             let seconds = now.duration_since(since).as_secs().unsigned_abs();
             let seconds = u128::from(seconds).max(1);
-            let grown = u128::from(bytes.saturating_sub(had_bytes));
+            let grown = u128::from(bytes.saturating_sub(old_bytes));
             DatabaseGrowth {
                 since,
                 bytes_per_day: u64::try_from(grown * SECONDS_PER_DAY / seconds).unwrap_or(u64::MAX),
@@ -63,8 +63,8 @@ impl DatabaseUsage {
     /// Returns the space left until live data reaches 90% of the quota, if there is one.
     pub fn headroom_bytes(&self) -> Option<u64> {
         let live = self.space.as_ref().map(|space| space.defragmented_bytes);
-        let most = self.quota_bytes? / 10 * 9;
-        Some(most.saturating_sub(live.unwrap_or(self.bytes)))
+        let max = self.quota_bytes? / 10 * 9;
+        Some(max.saturating_sub(live.unwrap_or(self.bytes)))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Computes the net change to each object between two points in time.
 
-use super::source::LocalHistory;
-use super::versions::{DecodedVersion, VersionReader, describe_change};
+use super::history_source::LocalHistory;
+use super::object_versions::{DecodedVersion, VersionReader, describe_change};
 use crate::error::Result;
-use crate::query::{DiffQuery, LineSink};
+use crate::query::{DiffQuery, ResultLineSink};
 use crate::result_line::{ObjectChangeEvent, ResultLine};
 use jiff::Timestamp;
 use kubernetes_objects::ObjectIdentity;
@@ -19,7 +19,7 @@ struct ObjectDiff {
     /// Whether the first change in the period created the object.
     is_new: bool,
     /// The creation event, if that was the first change.
-    begin: Option<ObjectChangeEvent>,
+    creation: Option<ObjectChangeEvent>,
     last: Option<LastChange>,
 }
 
@@ -38,7 +38,7 @@ impl ObjectDiff {
         let is_never_seen = last.is_deletion && self.first.is_none();
         let change = KeyChange {
             key: &self.key,
-            life: 0,
+            incarnation: 0,
             is_before: false,
             revision: last.revision,
             value: None,
@@ -56,22 +56,26 @@ impl ObjectDiff {
         (!is_never_seen && log.selects(states)).then_some(())?;
         let mut event = describe_change(&self.object, &change, self.first.as_ref(), state, false)?;
         // Attribute a creation to its creator, not to the last writer.
-        if let Some(begin) = self
-            .begin
-            .filter(|begin| begin.what == event.what && self.is_new)
+        if let Some(creation) = self
+            .creation
+            .filter(|creation| creation.what == event.what && self.is_new)
         {
-            (event.by, event.at, event.is_exact) = (begin.by, begin.at, begin.is_exact);
+            (event.by, event.at, event.is_exact) = (creation.by, creation.at, creation.is_exact);
         }
         Some(ResultLine::Event(event))
     }
 }
 
 /// Sends the net change to each object, in key order.
-pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: LineSink<'_>) -> Result<()> {
+pub(super) fn read(
+    source: &LocalHistory,
+    query: &DiffQuery,
+    sink: ResultLineSink<'_>,
+) -> Result<()> {
     let since = query.since.unwrap_or(Timestamp::MIN);
     let until = query.until.unwrap_or(Timestamp::MAX);
     let log = VersionReader::open(source, &query.objects)?.for_incarnation_at(until);
-    let (gaps, mut reach) = log.coverage(since);
+    let (gaps, mut coverage) = log.coverage(since);
     if gaps.into_iter().try_for_each(&mut *sink).is_break() {
         return Ok(());
     }
@@ -86,23 +90,23 @@ pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: LineSink<'_>)
                 return Ok(ControlFlow::Break(()));
             }
         }
-        let between = current.get_or_insert_with(|| ObjectDiff {
+        let diff = current.get_or_insert_with(|| ObjectDiff {
             object: object.clone(),
             key: change.key.to_vec(),
             first: None,
             is_new: false,
-            begin: None,
+            creation: None,
             last: None,
         });
         if change.is_before {
-            between.first = state.and_then(Result::ok);
+            diff.first = state.and_then(Result::ok);
             return Ok(ControlFlow::Continue(()));
         }
-        if between.last.is_none() && change.version == 1 {
-            between.begin = describe_change(object, change, None, state.as_ref(), false);
+        if diff.last.is_none() && change.version == 1 {
+            diff.creation = describe_change(object, change, None, state.as_ref(), false);
         }
-        between.is_new |= between.last.is_none() && between.first.is_none() && change.version == 1;
-        between.last = Some(LastChange {
+        diff.is_new |= diff.last.is_none() && diff.first.is_none() && change.version == 1;
+        diff.last = Some(LastChange {
             revision: change.revision,
             is_deletion: change.is_deletion,
             at: change.at,
@@ -115,9 +119,9 @@ pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: LineSink<'_>)
         return Ok(());
     }
     let last = current.and_then(|last| last.into_line(&log));
-    if let ResultLine::Reach { until: known, .. } = &mut reach {
+    if let ResultLine::Reach { until: known, .. } = &mut coverage {
         *known = until.min(*known);
     }
-    let _ = last.into_iter().chain([reach]).try_for_each(sink);
+    let _ = last.into_iter().chain([coverage]).try_for_each(sink);
     Ok(())
 }

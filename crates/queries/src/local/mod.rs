@@ -1,36 +1,36 @@
 //! Answers queries from a backup directory or a single snapshot, in bounded memory.
 
-mod before_deletion;
-pub(crate) mod catch_up;
 mod database_usage;
-mod decoder;
+mod detect_etcd_prefix;
 mod diff;
 mod get;
-mod key_prefixes;
+mod history_source;
+mod last_deletion_time;
 mod newest_events;
+mod object_decoder;
 mod object_history;
-mod source;
+mod object_versions;
+mod run_upgrade_check;
+pub(crate) mod sync_change_log;
 mod top;
-mod upgrade_scan;
 mod usage_tally;
-mod versions;
 
-pub use source::{LocalHistory, LocalHistoryOptions};
-pub use upgrade_scan::check_upgrade;
+pub use history_source::{LocalHistory, LocalHistoryOptions};
+pub use run_upgrade_check::check_upgrade;
 
 use crate::error::{QueryError, Result};
-use crate::query::{ClusterHistory, DiffQuery, GetQuery, LineSink, LogQuery};
-use crate::result_line::TopReport;
+use crate::query::{ClusterHistory, DiffQuery, GetQuery, LogQuery, ResultLineSink};
+use crate::result_line::StorageUsageReport;
 use upgrade_check::{KubernetesVersion, UpgradeReport};
 
 impl ClusterHistory for LocalHistory {
     type Error = QueryError;
 
-    fn get(&self, query: &GetQuery, sink: LineSink<'_>) -> Result<()> {
+    fn get(&self, query: &GetQuery, sink: ResultLineSink<'_>) -> Result<()> {
         get::read(self, query, sink)
     }
 
-    fn log(&self, query: &LogQuery, sink: LineSink<'_>) -> Result<()> {
+    fn log(&self, query: &LogQuery, sink: ResultLineSink<'_>) -> Result<()> {
         if !query.sum {
             return object_history::read(self, query, sink);
         }
@@ -42,11 +42,11 @@ impl ClusterHistory for LocalHistory {
         self.diff(&query, sink)
     }
 
-    fn diff(&self, query: &DiffQuery, sink: LineSink<'_>) -> Result<()> {
+    fn diff(&self, query: &DiffQuery, sink: ResultLineSink<'_>) -> Result<()> {
         diff::read(self, query, sink)
     }
 
-    fn top(&self) -> Result<TopReport> {
+    fn top(&self) -> Result<StorageUsageReport> {
         top::read(self)
     }
 

@@ -3,7 +3,7 @@
 
 use crate::result_line::{ObjectChangeEvent, ResultLine};
 use disk::scratch_file::ScratchDir;
-use etcd_file::sorter::{SortedRecords, Sorter, descending};
+use etcd_file::external_sort::{ExternalSorter, SortedRecords, descending};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::io;
@@ -12,7 +12,7 @@ pub(super) struct NewestEvents<'s> {
     scratch: &'s ScratchDir,
     limit: u64,
     /// Sorted by incarnation and revision, newest first. Holds fewer than twice the limit.
-    kept: Sorter<'s>,
+    kept: ExternalSorter<'s>,
     kept_count: u64,
     /// An event needs a sort key below this one to be among the newest.
     cutoff: Option<Vec<u8>>,
@@ -24,26 +24,28 @@ impl<'s> NewestEvents<'s> {
         NewestEvents {
             scratch,
             limit: limit.into(),
-            kept: Sorter::keep_all(scratch),
+            kept: ExternalSorter::keep_all(scratch),
             kept_count: 0,
             cutoff: None,
             seen_count: 0,
         }
     }
 
-    pub(super) fn add(&mut self, life: usize, event: ObjectChangeEvent) -> io::Result<()> {
+    pub(super) fn add(&mut self, incarnation: usize, event: ObjectChangeEvent) -> io::Result<()> {
         self.seen_count += 1;
-        let key = [life as i64, event.revision].map(descending).concat();
+        let key = [incarnation as i64, event.revision]
+            .map(descending)
+            .concat();
         if self.cutoff.as_ref().is_some_and(|cutoff| key >= *cutoff) {
             return Ok(());
         }
         self.kept.push(&key, &encode(ResultLine::Event(event))?)?;
         self.kept_count += 1;
         if self.kept_count >= 2 * self.limit {
-            let all = std::mem::replace(&mut self.kept, Sorter::keep_all(self.scratch));
-            let mut all = all.finish()?;
+            let sorted = std::mem::replace(&mut self.kept, ExternalSorter::keep_all(self.scratch));
+            let mut sorted = sorted.finish()?;
             for _ in 0..self.limit {
-                if let Some((key, line)) = all.next()? {
+                if let Some((key, line)) = sorted.next()? {
                     self.kept.push(key, line)?;
                     self.cutoff = Some(key.to_vec());
                 }
@@ -60,7 +62,7 @@ impl<'s> NewestEvents<'s> {
 
     /// Returns the kept events and the gaps in time order, newest first.
     pub(super) fn finish(self, gaps: Vec<ResultLine>) -> io::Result<SortedLines> {
-        let mut by_time = Sorter::keep_all(self.scratch);
+        let mut by_time = ExternalSorter::keep_all(self.scratch);
         let mut push = |line: ResultLine| {
             let (at, revision) = line.sort_key().map_or((i64::MIN, 0), |(at, revision)| {
                 (at.as_microsecond(), revision)
@@ -104,7 +106,7 @@ fn field_values(line: &mut ResultLine) -> impl Iterator<Item = &mut Option<Value
     };
     fields
         .iter_mut()
-        .flat_map(|one| [&mut one.from, &mut one.to])
+        .flat_map(|change| [&mut change.from, &mut change.to])
 }
 
 /// Values are encoded as strings. Otherwise `null` would be read back as a missing value, and a

@@ -1,40 +1,58 @@
 //! Lists the newest changes to the selected objects.
 
-use super::source::LocalHistory;
-use super::versions::{VersionReader, describe_change};
+use super::history_source::LocalHistory;
+use super::object_versions::{VersionReader, describe_change};
 use crate::error::{QueryError, Result};
 use crate::local::newest_events::NewestEvents;
-use crate::query::{LineSink, LogQuery};
+use crate::query::{LogQuery, ResultLineSink};
 use crate::result_line::ResultLine;
 use jiff::Timestamp;
 use kubernetes_objects::stored::DecodedObject;
 use std::ops::ControlFlow;
 
 /// Sends the most recent changes and the gaps between them, newest first.
-pub(super) fn read(source: &LocalHistory, query: &LogQuery, sink: LineSink<'_>) -> Result<()> {
+pub(super) fn read(
+    source: &LocalHistory,
+    query: &LogQuery,
+    sink: ResultLineSink<'_>,
+) -> Result<()> {
     let since = query.since.unwrap_or(Timestamp::MIN);
     let log = VersionReader::open(source, &query.objects)?;
     let mut newest = NewestEvents::new(query.limit, log.scratch());
     let mut before: Option<(usize, Vec<u8>, Option<DecodedObject>)> = None;
-    let _ = log.each((since, Timestamp::MAX), &mut |object, change, now| {
-        let is_same = |life, key: &[u8]| life == change.life && key == change.key;
-        let last = before.take().filter(|(life, key, _)| is_same(*life, key));
+    let _ = log.each((since, Timestamp::MAX), &mut |object, change, current| {
+        let is_same =
+            |incarnation, key: &[u8]| incarnation == change.incarnation && key == change.key;
+        let last = before
+            .take()
+            .filter(|(incarnation, key, _)| is_same(*incarnation, key));
         let last = last.and_then(|(_, _, last)| last);
         if !change.is_before
             && log.selects([
-                now.as_ref().and_then(|now| now.as_ref().ok()),
+                current.as_ref().and_then(|current| current.as_ref().ok()),
                 last.as_ref(),
             ])
-            && let Some(event) =
-                describe_change(object, change, last.as_ref(), now.as_ref(), query.status)
+            && let Some(event) = describe_change(
+                object,
+                change,
+                last.as_ref(),
+                current.as_ref(),
+                query.status,
+            )
         {
-            newest.add(change.life, event).map_err(QueryError::Sort)?;
+            newest
+                .add(change.incarnation, event)
+                .map_err(QueryError::Sort)?;
         }
-        before = Some((change.life, change.key.to_vec(), now.and_then(Result::ok)));
+        before = Some((
+            change.incarnation,
+            change.key.to_vec(),
+            current.and_then(Result::ok),
+        ));
         Ok(ControlFlow::Continue(()))
     })?;
-    let (gaps, mut reach) = log.coverage(since);
-    if let ResultLine::Reach { left_out, .. } = &mut reach {
+    let (gaps, mut coverage) = log.coverage(since);
+    if let ResultLine::Reach { left_out, .. } = &mut coverage {
         *left_out = newest.omitted_count();
     }
     let mut lines = newest.finish(gaps).map_err(QueryError::Sort)?;
@@ -43,6 +61,6 @@ pub(super) fn read(source: &LocalHistory, query: &LogQuery, sink: LineSink<'_>) 
             return Ok(());
         }
     }
-    let _ = sink(reach);
+    let _ = sink(coverage);
     Ok(())
 }

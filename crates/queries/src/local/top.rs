@@ -1,14 +1,14 @@
 //! Measures which resources use the most space in etcd, and who writes them.
 
-use super::source::LocalHistory;
+use super::history_source::LocalHistory;
 use crate::error::{QueryError, Result};
-use crate::local::key_prefixes::{check_other_roots, display_root};
+use crate::local::detect_etcd_prefix::{check_other_roots, display_root};
 use crate::local::usage_tally::{OTHERS, UsageCounts, UsageGroup, UsageTally};
-use crate::result_line::{DatabaseUsage, TopReport};
+use crate::result_line::{DatabaseUsage, StorageUsageReport};
 use disk::scratch_file::ScratchDir;
 use jiff::{SignedDuration, Timestamp};
-use kubernetes_objects::selection::{
-    DEFAULT_KEY_ROOTS, ObjectSelection, SelectionTerm, infer_root,
+use kubernetes_objects::object_selection::{
+    DEFAULT_KEY_ROOTS, ObjectSelection, ResourceSelector, infer_root,
 };
 use kubernetes_objects::{last_writer, parse_object_key};
 use state_view::{ChangeHistory, KeyScope, RequestedPoint, StateView};
@@ -16,15 +16,15 @@ use std::ops::ControlFlow;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
-/// `chosen` selects the objects under the prefix that the user specified.
-fn group_for_key(key: &[u8], chosen: Option<&ObjectSelection>) -> UsageGroup {
-    let root = match chosen {
-        Some(chosen) => chosen.roots.first().map(String::as_str),
+/// `selection` covers the objects under the prefix that the user specified.
+fn group_for_key(key: &[u8], selection: Option<&ObjectSelection>) -> UsageGroup {
+    let root = match selection {
+        Some(selection) => selection.roots.first().map(String::as_str),
         None => infer_root(key),
     };
     let root = root.filter(|root| !DEFAULT_KEY_ROOTS.contains(root));
-    let object = match chosen {
-        Some(chosen) => chosen.selects(key),
+    let object = match selection {
+        Some(selection) => selection.selects(key),
         None => parse_object_key(key, ""),
     };
     let (resource, namespace) = object.map_or((OTHERS.into(), None), |object| {
@@ -38,33 +38,33 @@ fn group_for_key(key: &[u8], chosen: Option<&ObjectSelection>) -> UsageGroup {
 }
 
 /// Computes usage from the newest backup and the change log, largest group first.
-pub(super) fn read(source: &LocalHistory) -> Result<TopReport> {
+pub(super) fn read(source: &LocalHistory) -> Result<StorageUsageReport> {
     let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
     source.catch_up(None);
     let scratch = ScratchDir::new(repository.root());
     let mut tally = UsageTally::new(&scratch);
-    let chosen = source.root.clone().map(|root| ObjectSelection {
+    let selection = source.root.clone().map(|root| ObjectSelection {
         roots: vec![root],
-        parts: vec![SelectionTerm {
+        parts: vec![ResourceSelector {
             resource: None,
             name: None,
         }],
         namespace: None,
     });
-    let chosen = chosen.as_ref();
-    let everything = chosen.map_or_else(|| vec![Vec::new()], ObjectSelection::prefixes);
+    let selection = selection.as_ref();
+    let everything = selection.map_or_else(|| vec![Vec::new()], ObjectSelection::prefixes);
     let past = StateView::open(
         repository,
         RequestedPoint::Newest,
         KeyScope::Prefixes(&everything),
     )?;
-    past.for_each_key(&everything, &|_| true, &mut |one| {
+    past.for_each_key(&everything, &|_| true, &mut |entry| {
         let counts = UsageCounts {
             objects: 1,
-            bytes: (one.key.len() + one.value.len()) as u64,
+            bytes: (entry.key.len() + entry.value.len()) as u64,
             ..UsageCounts::default()
         };
-        tally.add(group_for_key(one.key, chosen), None, counts);
+        tally.add(group_for_key(entry.key, selection), None, counts);
         ControlFlow::Continue(())
     })?;
     let changes = ChangeHistory::open(repository)?;
@@ -86,20 +86,20 @@ pub(super) fn read(source: &LocalHistory) -> Result<TopReport> {
         let read = decoder.read(change.key, value, change.revision).ok();
         let writer = read.as_ref().and_then(|read| last_writer(&read.object));
         tally.add(
-            group_for_key(change.key, chosen),
+            group_for_key(change.key, selection),
             writer.map(|(by, _)| by),
             counts,
         );
         ControlFlow::Continue(())
     })?;
-    let all = tally.finish().map_err(QueryError::Tally)?;
-    if let Some(chosen) = chosen.filter(|_| all.is_empty()) {
-        check_other_roots(source.root.as_deref(), &past, &chosen.roots, false)?;
+    let usage = tally.finish().map_err(QueryError::Tally)?;
+    if let Some(selection) = selection.filter(|_| usage.is_empty()) {
+        check_other_roots(source.root.as_deref(), &past, &selection.roots, false)?;
     }
-    Ok(TopReport {
+    Ok(StorageUsageReport {
         since,
         until,
         database: DatabaseUsage::from_backups(repository)?,
-        all,
+        all: usage,
     })
 }

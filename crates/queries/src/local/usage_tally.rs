@@ -1,9 +1,9 @@
 //! Adds up sizes and changes by resource and namespace for `top`, in bounded memory. A cluster with
 //! 10,000 namespaces has hundreds of thousands of such groups.
 
-use crate::result_line::ResourceUsage;
+use crate::result_line::ResourceStorageUsage;
 use disk::scratch_file::ScratchDir;
-use etcd_file::sorter::Sorter;
+use etcd_file::external_sort::ExternalSorter;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -46,14 +46,14 @@ type TallyKey = (UsageGroup, Option<String>);
 pub(super) struct UsageTally<'s> {
     recent: BTreeMap<TallyKey, UsageCounts>,
     /// An error is kept for the end, because counts come from callbacks that cannot fail.
-    spilled: io::Result<Sorter<'s>>,
+    spilled: io::Result<ExternalSorter<'s>>,
 }
 
 impl<'s> UsageTally<'s> {
     pub(super) fn new(scratch: &'s ScratchDir) -> Self {
         UsageTally {
             recent: BTreeMap::new(),
-            spilled: Ok(Sorter::keep_all(scratch)),
+            spilled: Ok(ExternalSorter::keep_all(scratch)),
         }
     }
 
@@ -80,7 +80,7 @@ impl<'s> UsageTally<'s> {
     }
 
     /// Returns the largest groups in descending order, followed by the rest summed by resource.
-    pub(super) fn finish(mut self) -> io::Result<Vec<ResourceUsage>> {
+    pub(super) fn finish(mut self) -> io::Result<Vec<ResourceStorageUsage>> {
         self.spill();
         let mut sorted = self.spilled?.finish()?;
         let mut largest = LargestGroups::default();
@@ -141,13 +141,13 @@ impl LargestGroups {
         }
     }
 
-    fn finish(self) -> Vec<ResourceUsage> {
+    fn finish(self) -> Vec<ResourceStorageUsage> {
         let listed = self
             .listed
             .into_iter()
             .map(|((_, group), sum)| (group, sum));
         let all = listed.chain(self.rest);
-        all.map(|(group, sum)| ResourceUsage {
+        all.map(|(group, sum)| ResourceStorageUsage {
             etcd_prefix: group.etcd_prefix,
             resource: group.resource,
             namespace: group.namespace,

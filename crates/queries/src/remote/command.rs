@@ -55,6 +55,6 @@ fn with_objects(mut command: Vec<String>, objects: &ObjectSelector) -> Vec<Strin
         command.push(format!("--selector={selector}"));
     }
     command.push("--".into());
-    command.extend(objects.what.iter().cloned());
+    command.extend(objects.resources.iter().cloned());
     command
 }

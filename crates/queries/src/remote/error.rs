@@ -1,11 +1,11 @@
 //! Defines the errors of queries that run in backup server pods.
 
 use cluster_client::pods::exec::ExecError;
-use text::causes::with_causes;
+use text::error_chain::with_causes;
 
 /// An error that prevented every node from answering a query.
 #[derive(Debug, thiserror::Error)]
-pub enum RemoteError {
+pub enum RemoteQueryError {
     #[error("the API server is not responding")]
     ApiServerTimeout(#[source] tokio::time::error::Elapsed),
     #[error("{0}")]
@@ -13,7 +13,7 @@ pub enum RemoteError {
     #[error("no backups found on any node; run `kubectl lifeboat status` for details")]
     NoBackups,
     #[error("{}", Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n"))]
-    AllNodesFailed(Vec<NodeFailure>),
+    AllNodesFailed(Vec<FailedNodeQuery>),
     #[error("the node returned no space usage data")]
     NoUsageData,
     #[error("no node returned an upgrade check result")]
@@ -22,13 +22,13 @@ pub enum RemoteError {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{node}: {}", with_causes(.error))]
-pub struct NodeFailure {
+pub struct FailedNodeQuery {
     pub node: String,
-    pub error: NodeError,
+    pub error: NodeQueryError,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum NodeError {
+pub enum NodeQueryError {
     #[error(transparent)]
     Exec(#[from] ExecError),
     #[error("the API server did not open a {0} stream")]

@@ -1,30 +1,34 @@
 //! Answers queries by running them in the pods of a cluster's backup servers.
 
+mod backup_server_client;
 pub mod command;
 mod error;
-mod merge;
-mod servers;
+mod merge_histories;
 
-pub use error::{NodeError, NodeFailure, RemoteError};
-pub use servers::BackupServers;
+pub use backup_server_client::BackupServerClient;
+pub use error::{FailedNodeQuery, NodeQueryError, RemoteQueryError};
 
-use crate::query::{ClusterHistory, DiffQuery, GetQuery, LineSink, LogQuery};
-use crate::result_line::{ResultLine, TopReport};
+use crate::query::{ClusterHistory, DiffQuery, GetQuery, LogQuery, ResultLineSink};
+use crate::result_line::{ResultLine, StorageUsageReport};
 use crate::warning::QueryWarning;
-use text::causes::with_causes;
+use text::error_chain::with_causes;
 use tokio::runtime::Runtime;
 use upgrade_check::{KubernetesVersion, UpgradeReport};
 
 /// The history that a cluster's backup servers hold. Asynchronous code calls it on a blocking
-/// thread, or passes a [`command`] to [`BackupServers::ask`].
+/// thread, or passes a [`command`] to [`BackupServerClient::ask`].
 pub struct RemoteHistory<'r> {
-    pub servers: BackupServers,
+    pub servers: BackupServerClient,
     /// The runtime on which the client was created.
     pub runtime: &'r Runtime,
 }
 
 impl RemoteHistory<'_> {
-    fn send_best_answer(&self, command: &[String], sink: LineSink<'_>) -> Result<(), RemoteError> {
+    fn send_best_answer(
+        &self,
+        command: &[String],
+        sink: ResultLineSink<'_>,
+    ) -> Result<(), RemoteQueryError> {
         let lines = self.runtime.block_on(self.servers.ask(command))?;
         let _ = lines.into_iter().try_for_each(sink);
         Ok(())
@@ -32,57 +36,60 @@ impl RemoteHistory<'_> {
 }
 
 impl ClusterHistory for RemoteHistory<'_> {
-    type Error = RemoteError;
+    type Error = RemoteQueryError;
 
-    fn get(&self, query: &GetQuery, sink: LineSink<'_>) -> Result<(), RemoteError> {
+    fn get(&self, query: &GetQuery, sink: ResultLineSink<'_>) -> Result<(), RemoteQueryError> {
         self.send_best_answer(&command::get(query), sink)
     }
 
-    fn log(&self, query: &LogQuery, sink: LineSink<'_>) -> Result<(), RemoteError> {
+    fn log(&self, query: &LogQuery, sink: ResultLineSink<'_>) -> Result<(), RemoteQueryError> {
         let command = command::log(query);
         if query.sum {
             return self.send_best_answer(&command, sink);
         }
         let (histories, failures) = self.runtime.block_on(self.servers.ask_all(&command))?;
-        for NodeFailure { node, error } in failures {
+        for FailedNodeQuery { node, error } in failures {
             let reason = with_causes(&error);
             (self.servers.warn)(QueryWarning::NodeSkipped { node, reason });
         }
-        let lines = merge::merge(histories, usize::from(query.limit));
+        let lines = merge_histories::merge(histories, usize::from(query.limit));
         let _ = lines.into_iter().try_for_each(sink);
         Ok(())
     }
 
-    fn diff(&self, query: &DiffQuery, sink: LineSink<'_>) -> Result<(), RemoteError> {
+    fn diff(&self, query: &DiffQuery, sink: ResultLineSink<'_>) -> Result<(), RemoteQueryError> {
         self.send_best_answer(&command::diff(query), sink)
     }
 
-    fn top(&self) -> Result<TopReport, RemoteError> {
+    fn top(&self) -> Result<StorageUsageReport, RemoteQueryError> {
         let lines = self.runtime.block_on(self.servers.ask(&command::top()))?;
-        let found = lines.into_iter().find_map(|line| match line {
+        let report = lines.into_iter().find_map(|line| match line {
             ResultLine::Top(top) => Some(top),
             _ => None,
         });
-        found.ok_or(RemoteError::NoUsageData)
+        report.ok_or(RemoteQueryError::NoUsageData)
     }
 
-    fn upgrade_check(&self, to: Option<KubernetesVersion>) -> Result<UpgradeReport, RemoteError> {
+    fn upgrade_check(
+        &self,
+        to: Option<KubernetesVersion>,
+    ) -> Result<UpgradeReport, RemoteQueryError> {
         let command = command::upgrade_check(to);
-        let (answers, problems) = self.runtime.block_on(self.servers.ask_all(&command))?;
-        let answers = answers.into_iter().flatten().filter_map(|line| match line {
-            ResultLine::UpgradeCheck(answer) => Some(*answer),
+        let (reports, failures) = self.runtime.block_on(self.servers.ask_all(&command))?;
+        let reports = reports.into_iter().flatten().filter_map(|line| match line {
+            ResultLine::UpgradeCheck(report) => Some(*report),
             _ => None,
         });
-        let answer = upgrade_check::merge_reports(answers.collect());
-        let mut answer = answer.ok_or(RemoteError::NoUpgradeData)?;
-        let files = problems.iter();
-        let files = files.map(|problem| {
+        let report = upgrade_check::merge_reports(reports.collect());
+        let mut report = report.ok_or(RemoteQueryError::NoUpgradeData)?;
+        let unchecked = failures.iter();
+        let unchecked = unchecked.map(|failure| {
             format!(
                 "control-plane files and etcd status on a node that could not be queried \
-             ({problem})"
+             ({failure})"
             )
         });
-        answer.not_checked.extend(files);
-        Ok(answer)
+        report.not_checked.extend(unchecked);
+        Ok(report)
     }
 }

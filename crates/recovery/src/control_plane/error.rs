@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum NodeError {
+pub enum ControlPlaneError {
     #[error("cannot use {path}: {problem}")]
     Journal {
         path: PathBuf,
@@ -20,15 +20,15 @@ pub enum NodeError {
     )]
     Changed,
     #[error(
-        "cannot move {one} to {other}: the destination already exists. Decide which one to \
+        "cannot move {from} to {to}: the destination already exists. Decide which one to \
          keep, move the other elsewhere, and try again"
     )]
-    Both { one: PathBuf, other: PathBuf },
+    DestinationExists { from: PathBuf, to: PathBuf },
     #[error(
         "cannot move {path}: not found at either the source or the destination. It may have been \
          deleted"
     )]
-    Gone { path: PathBuf },
+    Missing { path: PathBuf },
     #[error("`{command}` failed: {problem}")]
     Command { command: String, problem: String },
     #[error("cannot {action} {path}: {source}")]
@@ -39,8 +39,11 @@ pub enum NodeError {
     },
 }
 
-impl NodeError {
-    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeError {
+impl ControlPlaneError {
+    pub(super) fn io(
+        action: &'static str,
+        path: &Path,
+    ) -> impl FnOnce(io::Error) -> ControlPlaneError {
         let path = path.to_path_buf();
         move |source| Self::Io {
             action,

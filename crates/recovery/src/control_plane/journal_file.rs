@@ -1,6 +1,6 @@
 //! Stores the recovery journal on disk.
 
-use super::error::NodeError;
+use super::error::ControlPlaneError;
 use crate::journal::{Journal, WORK_DIR_PREFIX};
 use disk::durable_file;
 use disk::regular_file::read_small;
@@ -43,16 +43,16 @@ impl JournalFile {
         }
     }
 
-    pub fn read(&self) -> Result<Option<Journal>, NodeError> {
+    pub fn read(&self) -> Result<Option<Journal>, ControlPlaneError> {
         let path = self.dir.join(JOURNAL_FILE_NAME);
         let json = match read_small(&path, MAX_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            json => json.map_err(NodeError::io("read", &path))?,
+            json => json.map_err(ControlPlaneError::io("read", &path))?,
         };
         let journal = Journal::from_json(&json);
         journal
             .map(Some)
-            .map_err(|problem| NodeError::Journal { path, problem })
+            .map_err(|problem| ControlPlaneError::Journal { path, problem })
     }
 
     /// Returns the journals of finished operations, skipping unreadable ones.
@@ -72,60 +72,61 @@ impl JournalFile {
     }
 
     /// Creates the directory and locks out other processes. Fails if the journal differs from
-    /// `seen`, which the caller read earlier.
-    pub fn lock(&mut self, seen: Option<&Journal>) -> Result<(), NodeError> {
-        durable_file::create_dir_all(&self.dir).map_err(NodeError::io("create", &self.dir))?;
-        let dir = File::open(&self.dir).map_err(NodeError::io("open", &self.dir))?;
+    /// `expected`, which the caller read earlier.
+    pub fn lock(&mut self, expected: Option<&Journal>) -> Result<(), ControlPlaneError> {
+        durable_file::create_dir_all(&self.dir)
+            .map_err(ControlPlaneError::io("create", &self.dir))?;
+        let dir = File::open(&self.dir).map_err(ControlPlaneError::io("open", &self.dir))?;
         match rustix::fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(NodeError::Busy),
-            Err(error) => return Err(NodeError::io("lock", &self.dir)(error.into())),
+            Err(Errno::WOULDBLOCK) => return Err(ControlPlaneError::Busy),
+            Err(error) => return Err(ControlPlaneError::io("lock", &self.dir)(error.into())),
         }
         self.lock = Some(dir);
-        if self.read()?.as_ref() == seen {
+        if self.read()?.as_ref() == expected {
             Ok(())
         } else {
-            Err(NodeError::Changed)
+            Err(ControlPlaneError::Changed)
         }
     }
 
-    pub fn write(&self, journal: &Journal) -> Result<(), NodeError> {
+    pub fn write(&self, journal: &Journal) -> Result<(), ControlPlaneError> {
         self.write_as(JOURNAL_FILE_NAME, journal)
     }
 
-    fn write_as(&self, name: &str, journal: &Journal) -> Result<(), NodeError> {
+    fn write_as(&self, name: &str, journal: &Journal) -> Result<(), ControlPlaneError> {
         let path = self.dir.join(name);
         let json = serde_json::to_vec_pretty(journal).map_err(io::Error::from);
         json.and_then(|json| durable_file::replace(&path, &json))
-            .map_err(NodeError::io("write", &path))
+            .map_err(ControlPlaneError::io("write", &path))
     }
 
     /// Archives a journal while another one takes its place.
-    pub fn archive(&self, journal: &Journal) -> Result<(), NodeError> {
+    pub fn archive(&self, journal: &Journal) -> Result<(), ControlPlaneError> {
         self.write_as(&format!("{}.json", journal.work_dir_name()), journal)
     }
 
     /// Archives the journal of an abandoned restore. The file name includes the start time, because
     /// the next operation reuses the same directory.
-    pub fn archive_abandoned(&self, journal: &Journal) -> Result<(), NodeError> {
-        let (own, began) = (journal.work_dir_name(), journal.started_at.as_second());
-        self.write_as(&format!("{own}-{began}.json"), journal)
+    pub fn archive_abandoned(&self, journal: &Journal) -> Result<(), ControlPlaneError> {
+        let (work_dir, started_s) = (journal.work_dir_name(), journal.started_at.as_second());
+        self.write_as(&format!("{work_dir}-{started_s}.json"), journal)
     }
 
     /// Reads an archived journal by the name of its operation's directory.
-    pub fn read_archived(&self, own_dir: &str) -> Result<Journal, NodeError> {
-        let path = self.dir.join(format!("{own_dir}.json"));
-        let json = read_small(&path, MAX_BYTES).map_err(NodeError::io("read", &path))?;
-        Journal::from_json(&json).map_err(|problem| NodeError::Journal { path, problem })
+    pub fn read_archived(&self, work_dir: &str) -> Result<Journal, ControlPlaneError> {
+        let path = self.dir.join(format!("{work_dir}.json"));
+        let json = read_small(&path, MAX_BYTES).map_err(ControlPlaneError::io("read", &path))?;
+        Journal::from_json(&json).map_err(|problem| ControlPlaneError::Journal { path, problem })
     }
 
     /// Finishes the operation by archiving its journal, and returns the new path.
-    pub fn finish(&self, journal: &Journal) -> Result<PathBuf, NodeError> {
+    pub fn finish(&self, journal: &Journal) -> Result<PathBuf, ControlPlaneError> {
         let path = self.dir.join(JOURNAL_FILE_NAME);
-        let ended = self.dir.join(format!("{}.json", journal.work_dir_name()));
-        durable_file::rename(&path, &ended)
+        let archived = self.dir.join(format!("{}.json", journal.work_dir_name()));
+        durable_file::rename(&path, &archived)
             .and_then(|()| durable_file::sync_dir(&self.dir))
-            .map_err(NodeError::io("rename", &path))?;
-        Ok(ended)
+            .map_err(ControlPlaneError::io("rename", &path))?;
+        Ok(archived)
     }
 }

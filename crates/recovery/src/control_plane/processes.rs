@@ -9,28 +9,28 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 pub(crate) fn find_by_command(command: &[String]) -> io::Result<Vec<i32>> {
-    let mut found = Vec::new();
+    let mut pids = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
         if has_command(pid, command) {
-            found.push(pid);
+            pids.push(pid);
         }
     }
-    Ok(found)
+    Ok(pids)
 }
 
 /// Returns whether a process has `path` open, which shows that it has access to the file.
 pub(crate) fn has_file_open(pid: i32, path: &Path) -> bool {
-    let Ok(wanted) = std::fs::metadata(path) else {
+    let Ok(target) = std::fs::metadata(path) else {
         return false;
     };
     let files = std::fs::read_dir(format!("/proc/{pid}/fd"));
     files.into_iter().flatten().flatten().any(|file| {
-        let found = std::fs::metadata(file.path());
-        found.is_ok_and(|found| (found.dev(), found.ino()) == (wanted.dev(), wanted.ino()))
+        let open = std::fs::metadata(file.path());
+        open.is_ok_and(|open| (open.dev(), open.ino()) == (target.dev(), target.ino()))
     })
 }
 
@@ -59,13 +59,9 @@ pub(crate) fn is_kubelet_running() -> bool {
     })
 }
 
-/// Sends SIGTERM to the matching processes, or SIGKILL if `is_killed` is set.
-pub(crate) fn terminate(command: &[String], is_killed: bool) -> io::Result<()> {
-    let signal = if is_killed {
-        Signal::KILL
-    } else {
-        Signal::TERM
-    };
+/// Sends SIGTERM to the matching processes, or SIGKILL if `force` is set.
+pub(crate) fn terminate(command: &[String], force: bool) -> io::Result<()> {
+    let signal = if force { Signal::KILL } else { Signal::TERM };
     for pid in find_by_command(command)? {
         let Some(id) = Pid::from_raw(pid) else {
             continue;
@@ -98,14 +94,14 @@ mod tests {
         assert_eq!(find_by_command(&command).unwrap(), Vec::<i32>::new());
         let mut sleeps = Command::new("sleep").arg(&time).spawn().unwrap();
         let pid = i32::try_from(sleeps.id()).unwrap();
-        let found = loop {
+        let open = loop {
             // Between fork and exec, the child has the command line of the test.
             match find_by_command(&command).unwrap() {
-                found if found.is_empty() => std::thread::yield_now(),
-                found => break found,
+                open if open.is_empty() => std::thread::yield_now(),
+                open => break open,
             }
         };
-        assert_eq!(found, [pid]);
+        assert_eq!(open, [pid]);
         let exe = std::fs::canonicalize("/proc/self/exe").unwrap();
         assert!(!has_file_open(pid, &exe));
         let own = i32::try_from(std::process::id()).unwrap();

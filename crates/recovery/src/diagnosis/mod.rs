@@ -1,61 +1,63 @@
 //! Diagnoses a node's etcd and recommends the next command, since the wrong one can lose data.
 //!
-//! [`advise`] is a pure function of [`NodeFacts`]. `corrupt`, `unfinished` and `without_quorum`
-//! each handle one kind of situation.
+//! [`advise`] is a pure function of [`DiagnosisInputs`]. `corrupt_alarm`, `unfinished_operation`
+//! and `quorum_loss` each handle one kind of situation.
 
-mod corrupt;
-mod facts;
+mod corrupt_alarm;
+mod quorum_loss;
 #[cfg(test)]
 mod tests;
-mod unfinished;
-mod without_quorum;
+mod types;
+mod unfinished_operation;
 
-pub use facts::{
-    BackupFacts, CorruptAlarm, DataDirState, MemberState, NodeFacts, NodeSituation, PeerFacts,
-    PeerState, RecoveryAdvice, UnfinishedOperation,
+pub use types::{
+    BestLocalBackup, CorruptAlarm, DataDirState, DiagnosedSituation, DiagnosisInputs,
+    LocalMemberState, PeerState, ProbedPeer, RecoveryAdvice, UnfinishedOperation,
 };
-pub use unfinished::stale_data_warning;
+pub use unfinished_operation::stale_data_warning;
 
 use crate::instructions::cluster_restore;
 use crate::instructions::cluster_restore::COMMAND;
-use restore::options::ranking::best_recovery_option;
-use unfinished::{is_newest_data_suspect, unfinished_advice};
-use without_quorum::{
+use quorum_loss::{
     NEWEST_FLAG, describe_quorum_loss, fence_and_restore_commands, peer_names_in_state,
 };
+use restore::recovery_options::ranking::best_recovery_option;
+use unfinished_operation::{is_newest_data_suspect, unfinished_advice};
 
 /// The revision of an etcd that has never been written to.
 const EMPTY_REVISION: i64 = 1;
 
 /// Returns whether the advice depends on the recovery options, which are slow to validate.
 #[must_use]
-pub fn needs_options(facts: &NodeFacts) -> bool {
-    match advise(facts).situation {
-        NodeSituation::DataLost | NodeSituation::QuorumLost | NodeSituation::NothingHere => true,
-        NodeSituation::StoodDown => {
-            !is_newest_data_suspect(facts)
-                && peer_names_in_state(facts, PeerState::Quorum).is_empty()
+pub fn needs_options(inputs: &DiagnosisInputs) -> bool {
+    match advise(inputs).situation {
+        DiagnosedSituation::DataLost
+        | DiagnosedSituation::QuorumLost
+        | DiagnosedSituation::NothingHere => true,
+        DiagnosedSituation::StoodDown => {
+            !is_newest_data_suspect(inputs)
+                && peer_names_in_state(inputs, PeerState::Quorum).is_empty()
         }
-        NodeSituation::Unfinished
-        | NodeSituation::Healthy
-        | NodeSituation::Corrupt
-        | NodeSituation::TwoClusters
-        | NodeSituation::MemberLost
-        | NodeSituation::Unknown => false,
+        DiagnosedSituation::Unfinished
+        | DiagnosedSituation::Healthy
+        | DiagnosedSituation::Corrupt
+        | DiagnosedSituation::TwoClusters
+        | DiagnosedSituation::MemberLost
+        | DiagnosedSituation::Unknown => false,
     }
 }
 
 #[must_use]
-pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
-    if let Some(unfinished) = &facts.unfinished {
-        return unfinished_advice(facts, unfinished);
+pub fn advise(inputs: &DiagnosisInputs) -> RecoveryAdvice {
+    if let Some(unfinished) = &inputs.unfinished {
+        return unfinished_advice(inputs, unfinished);
     }
-    let serious = split_brain_advice(facts).or_else(|| corrupt::advise(facts));
-    if let Some(advice) = serious.or_else(|| data_loss_advice(facts)) {
+    let serious = split_brain_advice(inputs).or_else(|| corrupt_alarm::advise(inputs));
+    if let Some(advice) = serious.or_else(|| data_loss_advice(inputs)) {
         return advice;
     }
-    if let MemberState::Quorum { learner, revision } = facts.member {
-        let mut text = if revision <= EMPTY_REVISION && facts.backup.is_none() {
+    if let LocalMemberState::Quorum { learner, revision } = inputs.member {
+        let mut text = if revision <= EMPTY_REVISION && inputs.backup.is_none() {
             "etcd is responding on this node, but its database is empty. This node has \
                  no backup to compare against, so data loss cannot be ruled out. If etcd \
                  previously held data, stop all writes and copy a backup to this node (for \
@@ -68,8 +70,8 @@ pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
         if learner {
             text += " This member is a learner and cannot vote yet.";
         }
-        if facts.serves_older_data
-            && let Some(backup) = &facts.backup
+        if inputs.serves_older_data
+            && let Some(backup) = &inputs.backup
         {
             text += &format!(
                 " etcd appears to have been restored to an earlier state. Its revision is \
@@ -84,14 +86,14 @@ pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
          of the current state and fence every node with --stand-down (this node last). Then \
          restore an older backup on this node.";
         return RecoveryAdvice {
-            situation: NodeSituation::Healthy,
+            situation: DiagnosedSituation::Healthy,
             text,
             next: Vec::new(),
         };
     }
-    if let MemberState::Unknown { problem } = &facts.member {
+    if let LocalMemberState::Unknown { problem } = &inputs.member {
         return RecoveryAdvice {
-            situation: NodeSituation::Unknown,
+            situation: DiagnosedSituation::Unknown,
             text: format!(
                 "etcd is responding on this node, but its quorum status cannot be \
                  determined: {problem}. Resolve this error before restoring on this node. \
@@ -100,10 +102,10 @@ pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
             next: Vec::new(),
         };
     }
-    let with_quorum: Vec<_> = peer_names_in_state(facts, PeerState::Quorum);
+    let with_quorum: Vec<_> = peer_names_in_state(inputs, PeerState::Quorum);
     if !with_quorum.is_empty() {
         return RecoveryAdvice {
-            situation: NodeSituation::MemberLost,
+            situation: DiagnosedSituation::MemberLost,
             text: format!(
                 "The cluster has quorum (reported by {}), but the etcd member on this node \
                  is unhealthy. Do not restore a backup: doing so would create a second \
@@ -114,9 +116,9 @@ pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
             next: vec![cluster_restore::join_command()],
         };
     }
-    let Some(best) = best_recovery_option(&facts.options) else {
+    let Some(best) = best_recovery_option(&inputs.options) else {
         return RecoveryAdvice {
-            situation: NodeSituation::NothingHere,
+            situation: DiagnosedSituation::NothingHere,
             text: "No reachable member has quorum, and this node has no usable data or backup to \
              restore from. Check the other nodes by running `etcd-lifeboat cluster-restore` \
              on each one, or copy a backup to this node. If you have off-site backups, use \
@@ -131,21 +133,21 @@ pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
         };
     };
     RecoveryAdvice {
-        situation: NodeSituation::QuorumLost,
-        text: describe_quorum_loss(facts, best),
-        next: fence_and_restore_commands(facts, NEWEST_FLAG),
+        situation: DiagnosedSituation::QuorumLost,
+        text: describe_quorum_loss(inputs, best),
+        next: fence_and_restore_commands(inputs, NEWEST_FLAG),
     }
 }
 
 /// Detects split brain: members left out of a restore can revive the old cluster if they start
 /// together.
-fn split_brain_advice(facts: &NodeFacts) -> Option<RecoveryAdvice> {
-    let MemberState::Quorum { revision, .. } = facts.member else {
+fn split_brain_advice(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
+    let LocalMemberState::Quorum { revision, .. } = inputs.member else {
         return None;
     };
-    let others = facts.in_other_cluster.join(", ");
+    let others = inputs.in_other_cluster.join(", ");
     (!others.is_empty()).then(|| RecoveryAdvice {
-        situation: NodeSituation::TwoClusters,
+        situation: DiagnosedSituation::TwoClusters,
         text: format!(
             "Split brain detected: two separate etcd clusters are running, and their data is \
              diverging. This node's cluster is at revision {revision}; the other cluster \
@@ -170,21 +172,21 @@ fn split_brain_advice(facts: &NodeFacts) -> Option<RecoveryAdvice> {
 
 /// Detects a member that restarted with a wiped data directory. With the manifest from `kubeadm
 /// init`, it even has the same cluster ID as before.
-fn data_loss_advice(facts: &NodeFacts) -> Option<RecoveryAdvice> {
-    let MemberState::Quorum { revision, .. } = facts.member else {
+fn data_loss_advice(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
+    let LocalMemberState::Quorum { revision, .. } = inputs.member else {
         return None;
     };
-    let backup = facts.backup.as_ref()?;
-    if revision >= backup.revision || facts.serves_older_data {
+    let backup = inputs.backup.as_ref()?;
+    if revision >= backup.revision || inputs.serves_older_data {
         return None;
     }
     let mut next = vec![cluster_restore::fence_command()];
-    match best_recovery_option(&facts.options) {
-        Some(_) => next.extend(fence_and_restore_commands(facts, NEWEST_FLAG)),
+    match best_recovery_option(&inputs.options) {
+        Some(_) => next.extend(fence_and_restore_commands(inputs, NEWEST_FLAG)),
         None => next.push(COMMAND.into()),
     }
     Some(RecoveryAdvice {
-        situation: NodeSituation::DataLost,
+        situation: DiagnosedSituation::DataLost,
         text: format!(
             "etcd on this node is at revision {revision}, but a verified backup is at revision \
              {}. Revisions never decrease, so the data directory was probably wiped and etcd \

@@ -1,30 +1,32 @@
 //! Tests the advice for each situation.
 
-use crate::diagnosis::facts::{
-    BackupFacts, CorruptAlarm, DataDirState, MemberState, NodeFacts, NodeSituation, PeerFacts,
-    PeerState, UnfinishedOperation,
+use crate::diagnosis::types::{
+    BestLocalBackup, CorruptAlarm, DataDirState, DiagnosedSituation, DiagnosisInputs,
+    LocalMemberState, PeerState, ProbedPeer, UnfinishedOperation,
 };
 use crate::diagnosis::{advise, needs_options};
 use crate::journal::rollback_action::RollbackAction;
-use crate::journal::{NodeOperation, OperationStep};
+use crate::journal::{OperationStep, RecoveryOperation};
 use jiff::Timestamp;
-use restore::options::ranking::{OptionVerdict, RecoveryOption, RecoverySource};
+use restore::recovery_options::ranking::{
+    RecoveryOption, RecoveryOptionSource, RecoveryOptionVerdict,
+};
 use text::shell::ShellCommand;
 
-fn facts() -> NodeFacts {
-    let peer = |name: &str| PeerFacts {
+fn facts() -> DiagnosisInputs {
+    let peer = |name: &str| ProbedPeer {
         name: name.into(),
         urls: vec![format!("https://{name}:2380")],
         state: PeerState::Unreachable,
     };
-    NodeFacts {
+    DiagnosisInputs {
         unfinished: None,
-        member: MemberState::Silent {
+        member: LocalMemberState::Silent {
             problem: "refused".into(),
         },
         disk: DataDirState::Missing,
         peers: vec![peer("node2"), peer("node3")],
-        backup: Some(BackupFacts {
+        backup: Some(BestLocalBackup {
             name: "2026-11-22_031500".into(),
             revision: 100,
             finished_at: Timestamp::UNIX_EPOCH,
@@ -32,11 +34,11 @@ fn facts() -> NodeFacts {
         in_other_cluster: Vec::new(),
         serves_older_data: false,
         options: vec![RecoveryOption::new(
-            RecoverySource::Backup {
+            RecoveryOptionSource::Backup {
                 backup: "2026-11-22_031500".into(),
             },
             Some(100),
-            OptionVerdict::Verified,
+            RecoveryOptionVerdict::Verified,
         )],
         corrupt_alarms: Vec::new(),
         etcd_error: None,
@@ -44,7 +46,7 @@ fn facts() -> NodeFacts {
     }
 }
 
-fn with_peer(state: PeerState) -> NodeFacts {
+fn with_peer(state: PeerState) -> DiagnosisInputs {
     let mut facts = facts();
     facts.peers.first_mut().unwrap().state = state;
     facts
@@ -52,15 +54,15 @@ fn with_peer(state: PeerState) -> NodeFacts {
 
 #[test]
 fn reports_split_brain() {
-    let advice = advise(&NodeFacts {
-        member: MemberState::Quorum {
+    let advice = advise(&DiagnosisInputs {
+        member: LocalMemberState::Quorum {
             learner: false,
             revision: 1_000_000_100,
         },
         in_other_cluster: vec!["node2".into(), "node3".into()],
         ..facts()
     });
-    assert_eq!(advice.situation, NodeSituation::TwoClusters);
+    assert_eq!(advice.situation, DiagnosedSituation::TwoClusters);
     assert!(
         advice
             .text
@@ -71,52 +73,52 @@ fn reports_split_brain() {
 
 #[test]
 fn classifies_clusters_with_quorum() {
-    let advice = advise(&NodeFacts {
-        member: MemberState::Quorum {
+    let advice = advise(&DiagnosisInputs {
+        member: LocalMemberState::Quorum {
             learner: false,
             revision: 100,
         },
         ..facts()
     });
-    assert_eq!(advice.situation, NodeSituation::Healthy);
+    assert_eq!(advice.situation, DiagnosedSituation::Healthy);
     assert!(advice.next.is_empty());
-    let advice = advise(&NodeFacts {
-        member: MemberState::Quorum {
+    let advice = advise(&DiagnosisInputs {
+        member: LocalMemberState::Quorum {
             learner: false,
             revision: 99,
         },
         ..facts()
     });
-    assert_eq!(advice.situation, NodeSituation::DataLost);
+    assert_eq!(advice.situation, DiagnosedSituation::DataLost);
     assert!(
         advice.text.contains("started with an empty database"),
         "{}",
         advice.text
     );
-    let advice = advise(&NodeFacts {
-        member: MemberState::Quorum {
+    let advice = advise(&DiagnosisInputs {
+        member: LocalMemberState::Quorum {
             learner: false,
             revision: 99,
         },
         serves_older_data: true,
         ..facts()
     });
-    assert_eq!(advice.situation, NodeSituation::Healthy);
+    assert_eq!(advice.situation, DiagnosedSituation::Healthy);
     assert!(
         advice.text.contains("restored to an earlier state"),
         "{}",
         advice.text
     );
-    let advice = advise(&NodeFacts {
-        member: MemberState::Unknown {
+    let advice = advise(&DiagnosisInputs {
+        member: LocalMemberState::Unknown {
             problem: "permission denied".into(),
         },
         ..facts()
     });
-    assert_eq!(advice.situation, NodeSituation::Unknown);
+    assert_eq!(advice.situation, DiagnosedSituation::Unknown);
     assert!(advice.next.is_empty());
     let advice = advise(&with_peer(PeerState::Quorum));
-    assert_eq!(advice.situation, NodeSituation::MemberLost);
+    assert_eq!(advice.situation, DiagnosedSituation::MemberLost);
     assert_eq!(advice.next, ["etcd-lifeboat cluster-restore --join"]);
     assert!(advice.text.contains("second cluster"), "{}", advice.text);
 }
@@ -124,7 +126,7 @@ fn classifies_clusters_with_quorum() {
 #[test]
 fn quorum_loss_proposes_fencing_and_best_option() {
     let advice = advise(&with_peer(PeerState::Answers));
-    assert_eq!(advice.situation, NodeSituation::QuorumLost);
+    assert_eq!(advice.situation, DiagnosedSituation::QuorumLost);
     assert_eq!(
         advice.next,
         [
@@ -153,8 +155,8 @@ fn quorum_loss_proposes_fencing_and_best_option() {
             .text
             .contains("is revision 100 (source: backup 2026-11-22_031500)")
     );
-    let advice = advise(&NodeFacts {
-        member: MemberState::NoQuorum { revision: 1 },
+    let advice = advise(&DiagnosisInputs {
+        member: LocalMemberState::NoQuorum { revision: 1 },
         ..facts()
     });
     assert!(
@@ -164,16 +166,16 @@ fn quorum_loss_proposes_fencing_and_best_option() {
     );
     // A backup marked as verified is useless if a restore would refuse it.
     let mut damaged = facts();
-    damaged.options[0].verdict = OptionVerdict::Rejected("it is corrupt".into());
-    assert_eq!(advise(&damaged).situation, NodeSituation::NothingHere);
+    damaged.options[0].verdict = RecoveryOptionVerdict::Rejected("it is corrupt".into());
+    assert_eq!(advise(&damaged).situation, DiagnosedSituation::NothingHere);
     assert!(needs_options(&damaged) && !needs_options(&with_peer(PeerState::Quorum)));
 }
 
 #[test]
 fn corrupt_alarm_is_disarmed_after_replacement() {
     let next = |member_id: &str, member: Option<&str>| {
-        let advice = advise(&NodeFacts {
-            member: MemberState::Quorum {
+        let advice = advise(&DiagnosisInputs {
+            member: LocalMemberState::Quorum {
                 learner: false,
                 revision: 100,
             },
@@ -184,7 +186,7 @@ fn corrupt_alarm_is_disarmed_after_replacement() {
             }],
             ..facts()
         });
-        assert_eq!(advice.situation, NodeSituation::Corrupt);
+        assert_eq!(advice.situation, DiagnosedSituation::Corrupt);
         advice.next
     };
     let disarm = "etcdctl alarm disarm";
@@ -206,8 +208,8 @@ fn corrupt_alarm_is_disarmed_after_replacement() {
 #[test]
 fn corrupt_alarm_advice_warns_of_quorum_loss() {
     let advice = |states: &[PeerState]| {
-        let mut facts = NodeFacts {
-            member: MemberState::Quorum {
+        let mut facts = DiagnosisInputs {
+            member: LocalMemberState::Quorum {
                 learner: false,
                 revision: 100,
             },
@@ -232,8 +234,8 @@ fn corrupt_alarm_advice_warns_of_quorum_loss() {
 
 #[test]
 fn warns_of_empty_etcd_without_backup() {
-    let empty = advise(&NodeFacts {
-        member: MemberState::Quorum {
+    let empty = advise(&DiagnosisInputs {
+        member: LocalMemberState::Quorum {
             learner: false,
             revision: 1,
         },
@@ -245,11 +247,11 @@ fn warns_of_empty_etcd_without_backup() {
 
 #[test]
 fn warns_of_disk_older_than_backup() {
-    let stood_down = |revision| NodeFacts {
+    let stood_down = |revision| DiagnosisInputs {
         unfinished: Some(UnfinishedOperation {
-            operation: NodeOperation::StandDown,
+            operation: RecoveryOperation::StandDown,
             next: OperationStep::Done,
-            way_back: RollbackAction::OldMember,
+            way_back: RollbackAction::RestartOldMember,
             is_undone: false,
             had_quorum: false,
         }),
@@ -274,7 +276,7 @@ fn warns_of_disk_older_than_backup() {
 
 #[test]
 fn unfinished_operation_takes_precedence() {
-    let unfinished = |operation, next, way_back| NodeFacts {
+    let unfinished = |operation, next, way_back| DiagnosisInputs {
         unfinished: Some(UnfinishedOperation {
             operation,
             next,
@@ -285,22 +287,22 @@ fn unfinished_operation_takes_precedence() {
         ..facts()
     };
     let advice = advise(&unfinished(
-        NodeOperation::Restore,
+        RecoveryOperation::Restore,
         OperationStep::Place,
-        RollbackAction::OldMember,
+        RollbackAction::RestartOldMember,
     ));
     assert_eq!(advice.next.len(), 2, "{advice:?}");
     assert!(advice.text.contains("its next step will be"), "{advice:?}");
     let advice = advise(&unfinished(
-        NodeOperation::Join,
+        RecoveryOperation::Join,
         OperationStep::Promote,
-        RollbackAction::Closed,
+        RollbackAction::Unavailable,
     ));
     assert_eq!(advice.next, ["etcd-lifeboat cluster-restore --resume"]);
     let advice = advise(&unfinished(
-        NodeOperation::Restore,
+        RecoveryOperation::Restore,
         OperationStep::Continue,
-        RollbackAction::Closed,
+        RollbackAction::Unavailable,
     ));
     let [go_on, stand_down] = ["--continue", "--stand-down"];
     let command = |flag| format!("etcd-lifeboat cluster-restore {flag}");
@@ -311,9 +313,9 @@ fn unfinished_operation_takes_precedence() {
         "{advice:?}"
     );
     let mut undone = unfinished(
-        NodeOperation::StandDown,
+        RecoveryOperation::StandDown,
         OperationStep::Done,
-        RollbackAction::OldMember,
+        RollbackAction::RestartOldMember,
     );
     if let Some(unfinished) = &mut undone.unfinished {
         unfinished.is_undone = true;
@@ -324,12 +326,12 @@ fn unfinished_operation_takes_precedence() {
         ["etcd-lifeboat cluster-restore --rollback --without UNRESTORED-MEMBERS"]
     );
     let mut stood_down = unfinished(
-        NodeOperation::StandDown,
+        RecoveryOperation::StandDown,
         OperationStep::Done,
-        RollbackAction::OldMember,
+        RollbackAction::RestartOldMember,
     );
     let advice = advise(&stood_down);
-    assert_eq!(advice.situation, NodeSituation::StoodDown);
+    assert_eq!(advice.situation, DiagnosedSituation::StoodDown);
     assert!(
         advice.next.iter().any(|next| next.contains("--rollback")),
         "{advice:?}"
@@ -356,33 +358,33 @@ fn unfinished_operation_takes_precedence() {
 #[test]
 fn every_interrupted_state_has_next_command() {
     let members = [
-        MemberState::Silent {
+        LocalMemberState::Silent {
             problem: "refused".into(),
         },
-        MemberState::NoQuorum { revision: 1 },
-        MemberState::Quorum {
+        LocalMemberState::NoQuorum { revision: 1 },
+        LocalMemberState::Quorum {
             learner: false,
             revision: 1,
         },
     ];
     for operation in [
-        NodeOperation::Restore,
-        NodeOperation::RestoreFromDisk,
-        NodeOperation::StandDown,
-        NodeOperation::Join,
+        RecoveryOperation::Restore,
+        RecoveryOperation::RestoreFromDisk,
+        RecoveryOperation::StandDown,
+        RecoveryOperation::Join,
     ] {
         for next in operation.steps() {
             // A finished operation has no journal.
-            if *next == OperationStep::Done && operation != NodeOperation::StandDown {
+            if *next == OperationStep::Done && operation != RecoveryOperation::StandDown {
                 continue;
             }
             for way_back in [
-                RollbackAction::OldMember,
-                RollbackAction::GiveUp,
-                RollbackAction::Closed,
+                RollbackAction::RestartOldMember,
+                RollbackAction::Abandon,
+                RollbackAction::Unavailable,
             ] {
                 for (member, is_undone) in members.iter().zip([false, true, false]) {
-                    let found = NodeFacts {
+                    let found = DiagnosisInputs {
                         unfinished: Some(UnfinishedOperation {
                             operation,
                             next: *next,

@@ -1,18 +1,18 @@
 //! Determines which cluster a node or a backup belongs to.
 
-use crate::compatibility::{ClusterFingerprint, IdentityFile};
-use crate::diagnosis::MemberState;
-use crate::node::LocalNode;
+use crate::backup_compatibility::{ClusterFingerprint, ClusterIdentityFile};
+use crate::diagnosis::LocalMemberState;
+use crate::local_node::LocalNode;
 use disk::regular_file::read_small;
 use etcd_client::MemberClient;
 use kubernetes_objects::{cluster_namespace_key, object_uid};
 use platform::Platform;
 use platform::control_plane::{
-    Component, ComponentLauncher, ControlPlane, MANIFESTS_DIR, image_tag,
+    ComponentLauncher, ControlPlane, ControlPlaneComponent, MANIFESTS_DIR, image_tag,
 };
 use platform::microshift::{VERSION_FILE, version_tag};
-use policy::metadata::ClusterMember;
-use restore::{RestoreError, RestoreSource, StoppedMember, read_stored_value};
+use policy::metadata::RecordedClusterMember;
+use restore::{RestoreError, RestoreSource, StoppedMemberState, read_stored_value};
 use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -55,35 +55,40 @@ fn namespace_key(node: &LocalNode) -> Option<String> {
 /// Reads the node's cluster identity, using the running member or else the stopped one.
 pub(crate) async fn node_fingerprint(
     node: &LocalNode,
-    member: &MemberState,
-    old: Option<&StoppedMember>,
+    member: &LocalMemberState,
+    old: Option<&StoppedMemberState>,
 ) -> ClusterFingerprint {
     let files = IdentityFilePaths::for_node(node);
-    let own = |path: Option<String>| match path {
-        None => IdentityFile::NotUsed,
-        Some(path) => read_small(Path::new(&path), MAX_FILE_BYTES)
-            .map_or(IdentityFile::Missing(path), IdentityFile::Is),
+    let read_file = |path: Option<String>| match path {
+        None => ClusterIdentityFile::NotUsed,
+        Some(path) => read_small(Path::new(&path), MAX_FILE_BYTES).map_or(
+            ClusterIdentityFile::Missing(path),
+            ClusterIdentityFile::Present,
+        ),
     };
-    let api_server = node.control_plane.part(Component::KubeApiserver);
+    let api_server = node
+        .control_plane
+        .component(ControlPlaneComponent::KubeApiserver);
     let version = version_file(node).map(|path| {
         let text = read_small(Path::new(path), MAX_FILE_BYTES).ok()?;
         version_tag(&String::from_utf8_lossy(&text))
     });
     ClusterFingerprint {
-        ca: own(files.ca),
-        etcd_ca: own(files.etcd_ca),
-        service_account_key: own(files.service_account_key),
+        ca: read_file(files.ca),
+        etcd_ca: read_file(files.etcd_ca),
+        service_account_key: read_file(files.service_account_key),
         has_api_server: api_server.is_some() || version.is_some(),
         api_server_tag: match version {
             Some(version) => version,
-            None => api_server.and_then(|part| part.image_tag.clone()),
+            None => api_server.and_then(|component| component.image_tag.clone()),
         },
         version_file: version_file(node),
         cluster_uid: local_cluster_uid(node, old.is_some()).await,
         revision: match (member, old) {
-            (MemberState::Quorum { revision, .. } | MemberState::NoQuorum { revision }, _) => {
-                Some(*revision)
-            }
+            (
+                LocalMemberState::Quorum { revision, .. } | LocalMemberState::NoQuorum { revision },
+                _,
+            ) => Some(*revision),
             (_, Some(old)) => Some(old.revision),
             _ => None,
         },
@@ -106,20 +111,22 @@ pub(super) async fn local_cluster_uid(node: &LocalNode, is_stopped: bool) -> Opt
 }
 
 /// Reads a backup's cluster identity from its archive, which uses the same paths as the node. If
-/// `of_data` is set, also reads the cluster UID from its database.
+/// `with_uid` is set, also reads the cluster UID from its database.
 pub(crate) fn backup_fingerprint(
     node: &LocalNode,
     source: &RestoreSource,
-    of_data: bool,
+    with_uid: bool,
 ) -> Result<ClusterFingerprint, RestoreError> {
     let files = IdentityFilePaths::for_node(node);
-    let part = node.control_plane.part(Component::KubeApiserver);
-    let manifest = part.and_then(|part| match &part.started_by {
+    let component = node
+        .control_plane
+        .component(ControlPlaneComponent::KubeApiserver);
+    let manifest = component.and_then(|component| match &component.started_by {
         ComponentLauncher::Manifest(file) => Some(format!("{MANIFESTS_DIR}/{file}")),
         ComponentLauncher::Unit(_) => None,
     });
     let version = version_file(node).map(String::from);
-    let wanted = [
+    let paths = [
         files.ca,
         files.etcd_ca,
         files.service_account_key,
@@ -127,23 +134,25 @@ pub(crate) fn backup_fingerprint(
         version,
     ]
     .map(|path| path.map(|path| path.trim_start_matches('/').to_string()));
-    let names: Vec<_> = wanted.iter().flatten().map(String::as_str).collect();
-    let found = source.read_archived_files(&|name| names.contains(&name))?;
+    let names: Vec<_> = paths.iter().flatten().map(String::as_str).collect();
+    let archived = source.read_archived_files(&|name| names.contains(&name))?;
     let [ca, etcd_ca, service_account_key, manifest, version] =
-        wanted.map(|path| found.get(&path?).cloned());
-    let sign = |content: Option<Vec<u8>>| content.map_or(IdentityFile::NotUsed, IdentityFile::Is);
+        paths.map(|path| archived.get(&path?).cloned());
+    let identity = |content: Option<Vec<u8>>| {
+        content.map_or(ClusterIdentityFile::NotUsed, ClusterIdentityFile::Present)
+    };
     let manifest = manifest.and_then(|text| String::from_utf8(text).ok());
     let version = version.and_then(|text| version_tag(&String::from_utf8_lossy(&text)));
-    let tag_of = |text: String| image_tag(&text, Component::KubeApiserver);
+    let tag_of = |text: String| image_tag(&text, ControlPlaneComponent::KubeApiserver);
     let record = source.record.as_ref();
     Ok(ClusterFingerprint {
-        ca: sign(ca),
-        etcd_ca: sign(etcd_ca),
-        service_account_key: sign(service_account_key),
-        has_api_server: part.is_some() || version.is_some(),
+        ca: identity(ca),
+        etcd_ca: identity(etcd_ca),
+        service_account_key: identity(service_account_key),
+        has_api_server: component.is_some() || version.is_some(),
         api_server_tag: version.or_else(|| manifest.and_then(tag_of)),
         version_file: version_file(node),
-        cluster_uid: of_data
+        cluster_uid: with_uid
             .then(|| read_cluster_uid(node, &source.path))
             .flatten(),
         revision: record.map(|record| record.snapshot.revision),
@@ -153,7 +162,7 @@ pub(crate) fn backup_fingerprint(
 
 /// Returns whether this node is among a downloaded backup's members, since the user may have
 /// downloaded another cluster's backup. A replacement machine may match only by name.
-fn has_member(members: &[ClusterMember], name: &str, urls: &[String]) -> bool {
+fn has_member(members: &[RecordedClusterMember], name: &str, urls: &[String]) -> bool {
     /// etcd's default member name, which identifies nothing.
     const DEFAULT_MEMBER_NAME: &str = "default";
     members.is_empty()
@@ -179,9 +188,11 @@ pub(crate) fn may_belong_to_cluster(node: &LocalNode, backup: &Path) -> bool {
     let files = IdentityFilePaths::for_node(node);
     let pairs = [(files.ca, of_backup.ca), (files.etcd_ca, of_backup.etcd_ca)];
     pairs.into_iter().all(|(path, of_backup)| {
-        let own = path.and_then(|path| read_small(Path::new(&path), MAX_FILE_BYTES).ok());
-        match (own, of_backup) {
-            (Some(own), IdentityFile::Is(other)) => own.trim_ascii() == other.trim_ascii(),
+        let local = path.and_then(|path| read_small(Path::new(&path), MAX_FILE_BYTES).ok());
+        match (local, of_backup) {
+            (Some(local), ClusterIdentityFile::Present(other)) => {
+                local.trim_ascii() == other.trim_ascii()
+            }
             _ => true,
         }
     })
@@ -193,15 +204,16 @@ mod tests {
 
     #[test]
     fn member_matches_by_address_or_name() {
-        let member = |name: &str, url: &str| ClusterMember {
+        let member = |name: &str, url: &str| RecordedClusterMember {
             id: "1".into(),
             name: name.into(),
             peer_urls: vec![url.into()],
             learner: false,
         };
         let (own, other) = ("https://10.0.0.1:2380", "https://10.0.0.9:2380");
-        let is_own =
-            |name: &str, members: &[ClusterMember]| has_member(members, name, &[own.into()]);
+        let is_own = |name: &str, members: &[RecordedClusterMember]| {
+            has_member(members, name, &[own.into()])
+        };
         assert!(is_own(
             "node1",
             &[member("node2", other), member("node1", own)]

@@ -1,7 +1,7 @@
 //! Reads the log of a control-plane component to find out why it does not start.
 
-use platform::control_plane::{ComponentInstance, ComponentLauncher};
-use restore::etcd_log::FailureCauseFinder;
+use platform::control_plane::{ComponentLauncher, InstalledComponent};
+use restore::etcd_fatal_log::EtcdFatalLogScanner;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -15,12 +15,12 @@ const TAIL_BYTES: u64 = 1 << 20;
 const TAIL_LINES: &str = "--lines=3000";
 
 /// Returns the last fatal error, or `None` if there is none or the log is unreadable.
-pub(crate) fn last_fatal_error(part: &ComponentInstance) -> Option<String> {
-    let log = match &part.started_by {
+pub(crate) fn last_fatal_error(component: &InstalledComponent) -> Option<String> {
+    let log = match &component.started_by {
         ComponentLauncher::Unit(unit) => read_unit_journal(unit),
-        ComponentLauncher::Manifest(_) => tail(&newest_pod_log(part.component.name())?),
+        ComponentLauncher::Manifest(_) => tail(&newest_pod_log(component.component.name())?),
     };
-    FailureCauseFinder::in_log(&String::from_utf8_lossy(&log?))
+    EtcdFatalLogScanner::in_log(&String::from_utf8_lossy(&log?))
 }
 
 fn read_unit_journal(unit: &str) -> Option<Vec<u8>> {

@@ -7,7 +7,7 @@
 use crate::console::Console;
 use crate::control_plane::{MemberDirs, processes};
 use crate::error::{Result, bail, error_context, problem};
-use crate::node::LocalNode;
+use crate::local_node::LocalNode;
 use disk::durable_file;
 use disk::regular_file::RegularFile;
 use platform::control_plane::ComponentLauncher;
@@ -23,11 +23,11 @@ const IMAGE_MOUNT_DIR: &str = "/run/etcd-lifeboat-image";
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 const BINARY_PATH_IN_IMAGE: &str = "usr/local/bin/etcd";
 
-/// Returns the binary, after copying it to `place` if it is not installed on the node.
-pub(crate) fn locate_or_extract(node: &LocalNode, place: &Path) -> Result<PathBuf> {
-    let kept = node.journal.as_ref();
-    let kept = kept.map(|journal| node.dirs(&journal.work_dir_name()).saved_etcd_binary());
-    let mut copies = [place.to_path_buf()].into_iter().chain(kept);
+/// Returns the binary, after copying it to `destination` if it is not installed on the node.
+pub(crate) fn locate_or_extract(node: &LocalNode, destination: &Path) -> Result<PathBuf> {
+    let saved = node.journal.as_ref();
+    let saved = saved.map(|journal| node.dirs(&journal.work_dir_name()).saved_etcd_binary());
+    let mut copies = [destination.to_path_buf()].into_iter().chain(saved);
     if let Some(found) = copies.find(|copy| copy.exists()) {
         return Ok(found);
     }
@@ -36,13 +36,13 @@ pub(crate) fn locate_or_extract(node: &LocalNode, place: &Path) -> Result<PathBu
         return Ok(installed);
     }
     match running_binary(node)? {
-        Some(program) => copy(&program, place)?,
-        None => installed.and_then(|_| copy_from_image(node, place))?,
+        Some(program) => copy(&program, destination)?,
+        None => installed.and_then(|_| copy_from_image(node, destination))?,
     }
-    Ok(place.into())
+    Ok(destination.into())
 }
 
-fn copy_from_image(node: &LocalNode, place: &Path) -> Result<()> {
+fn copy_from_image(node: &LocalNode, destination: &Path) -> Result<()> {
     let image = image(node)?;
     durable_file::create_dir_all(Path::new(IMAGE_MOUNT_DIR))
         .map_err(error_context(format!("cannot create {IMAGE_MOUNT_DIR}")))?;
@@ -54,7 +54,7 @@ fn copy_from_image(node: &LocalNode, place: &Path) -> Result<()> {
     )))?;
     let copied = copy(
         &Path::new(IMAGE_MOUNT_DIR).join(BINARY_PATH_IN_IMAGE),
-        place,
+        destination,
     );
     run_ctr(&["images", "unmount", "--rm", IMAGE_MOUNT_DIR])?;
     copied
@@ -63,11 +63,11 @@ fn copy_from_image(node: &LocalNode, place: &Path) -> Result<()> {
 /// Saves the binary of a running etcd that is not installed on the node. Once etcd is stopped, it
 /// can be extracted only from containerd, not from other runtimes.
 pub(crate) fn save_if_running(node: &LocalNode, dirs: &MemberDirs, console: &dyn Console) {
-    let place = dirs.saved_etcd_binary();
+    let destination = dirs.saved_etcd_binary();
     if !matches!(systemd_unit_binary(node), Ok(Some(_)))
-        && place.symlink_metadata().is_err()
+        && destination.symlink_metadata().is_err()
         && let Ok(Some(program)) = running_binary(node)
-        && let Err(error) = copy(&program, &place)
+        && let Err(error) = copy(&program, &destination)
     {
         console.report(&format!(
             "warning: cannot save a copy of the etcd binary: {error}. Restoring from this \
@@ -80,8 +80,8 @@ pub(crate) fn save_if_running(node: &LocalNode, dirs: &MemberDirs, console: &dyn
 fn running_binary(node: &LocalNode) -> Result<Option<PathBuf>> {
     let db = node.data_dir().join("member/snap/db");
     let mut pids = node.etcd_processes()?.into_iter();
-    let own = pids.find(|pid| processes::has_file_open(*pid, &db));
-    Ok(own.map(|pid| format!("/proc/{pid}/exe").into()))
+    let owner = pids.find(|pid| processes::has_file_open(*pid, &db));
+    Ok(owner.map(|pid| format!("/proc/{pid}/exe").into()))
 }
 
 /// Returns the binary that systemd starts. Rejects scripts, which may run etcd in a container.
@@ -166,11 +166,11 @@ fn run_ctr(args: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn copy(program: &Path, place: &Path) -> Result<()> {
-    if let Some(dir) = place.parent() {
+fn copy(program: &Path, destination: &Path) -> Result<()> {
+    if let Some(dir) = destination.parent() {
         durable_file::create_dir_all(dir)
             .map_err(error_context(format!("cannot create {}", dir.display())))?;
     }
-    durable_file::copy_executable(&RegularFile::open(program)?, place)
+    durable_file::copy_executable(&RegularFile::open(program)?, destination)
         .map_err(error_context(format!("cannot copy {}", program.display())))
 }

@@ -3,5 +3,5 @@
 pub(crate) mod cluster_identity;
 pub(crate) mod component_logs;
 pub(crate) mod etcd_binary;
+pub(crate) mod node_and_peers;
 pub(crate) mod recovery_options;
-pub(crate) mod survey;

@@ -3,8 +3,10 @@
 use crate::console::Console;
 use crate::inspect::{cluster_identity, etcd_binary};
 use crate::journal::Journal;
-use crate::node::LocalNode;
-use restore::{BackupSelection, MemberFiles, RecoveryOptions, RestoreError, SourceCheckOptions};
+use crate::local_node::LocalNode;
+use restore::{
+    CandidateBackupFilter, MemberRecoveryFiles, RecoveryOptions, RestoreError, SourceCheckOptions,
+};
 use std::path::{Path, PathBuf};
 
 /// Returns the source checks for the node, relaxed by any flags recorded in `journal`.
@@ -25,15 +27,15 @@ pub(crate) fn find(
     node: &LocalNode,
     latest: Option<&str>,
     member: Option<(PathBuf, Option<PathBuf>)>,
-    accepted: SourceCheckOptions,
+    checks: SourceCheckOptions,
     console: &dyn Console,
 ) -> RecoveryOptions {
-    let backups = BackupSelection {
+    let backups = CandidateBackupFilter {
         root: &node.backup_path,
         latest,
-        is_of_cluster: &|backup| cluster_identity::may_belong_to_cluster(node, backup),
+        is_same_cluster: &|backup| cluster_identity::may_belong_to_cluster(node, backup),
     };
-    with_member(node, &backups, member, accepted, console)
+    with_member(node, &backups, member, checks, console)
 }
 
 /// Validates a member without comparing it with any backup.
@@ -42,10 +44,10 @@ pub(crate) fn find_without_backups(
     member: (PathBuf, Option<PathBuf>),
     console: &dyn Console,
 ) -> RecoveryOptions {
-    let backups = BackupSelection {
+    let backups = CandidateBackupFilter {
         root: &node.backup_path,
         latest: None,
-        is_of_cluster: &|_| false,
+        is_same_cluster: &|_| false,
     };
     with_member(
         node,
@@ -58,9 +60,9 @@ pub(crate) fn find_without_backups(
 
 fn with_member(
     node: &LocalNode,
-    backups: &BackupSelection<'_>,
+    backups: &CandidateBackupFilter<'_>,
     member: Option<(PathBuf, Option<PathBuf>)>,
-    accepted: SourceCheckOptions,
+    checks: SourceCheckOptions,
     console: &dyn Console,
 ) -> RecoveryOptions {
     let etcd = |dir: &Path| {
@@ -69,10 +71,10 @@ fn with_member(
     let exists = |data_dir: &Path| data_dir.join("member").symlink_metadata().is_ok();
     let member = member.as_ref();
     let member = member.filter(|(data_dir, _)| node.can_restore_disk() && exists(data_dir));
-    let member = member.map(|(data_dir, wal_dir)| MemberFiles {
+    let member = member.map(|(data_dir, wal_dir)| MemberRecoveryFiles {
         data_dir,
         wal_dir: wal_dir.as_deref(),
         etcd: &etcd,
     });
-    RecoveryOptions::find(backups, member.as_ref(), accepted, &*console.progress())
+    RecoveryOptions::find(backups, member.as_ref(), checks, &*console.progress())
 }

@@ -1,6 +1,6 @@
 //! Builds the `etcd-lifeboat cluster-restore` commands that are suggested to the user.
 
-use super::Instruction;
+use super::ManualStep;
 use platform::{Platform, RestoreMethod};
 use text::shell::ShellCommand;
 
@@ -55,7 +55,7 @@ pub fn rejoin_commands() -> [String; 3] {
 /// Returns the step that extracts etcd-lifeboat from its image with containerd. Returns `None` on
 /// platforms where the static binary must be copied instead.
 #[must_use]
-pub fn install_binary_step(platform: Platform, image: &str) -> Option<Instruction> {
+pub fn install_binary_step(platform: Platform, image: &str) -> Option<ManualStep> {
     let ctr = match platform {
         Platform::K3s => "k3s ctr",
         Platform::Rke2 => {
@@ -71,7 +71,7 @@ pub fn install_binary_step(platform: Platform, image: &str) -> Option<Instructio
     let install = ShellCommand::new("install -m 0755")
         .arg(format!("{dir}/etcd-lifeboat"))
         .literal("/usr/local/bin/");
-    Some(Instruction {
+    Some(ManualStep {
         text: "If `etcd-lifeboat` is not installed on the node, extract it from the container \
          image. If `/usr/local/bin` is not in your PATH, run the binary as \
          `/usr/local/bin/etcd-lifeboat`:"
@@ -85,8 +85,8 @@ pub fn install_binary_step(platform: Platform, image: &str) -> Option<Instructio
 }
 
 #[must_use]
-pub fn fence_step(text: String) -> Instruction {
-    Instruction {
+pub fn fence_step(text: String) -> ManualStep {
+    ManualStep {
         text,
         commands: vec![fence_command()],
     }
@@ -106,15 +106,15 @@ pub fn inspect_commands(platform: Platform) -> Vec<String> {
             .option("KUBECONFIG=", path)
             .to_string()
     });
-    let shows = ["kubectl get nodes", "kubectl get pods -A"].map(String::from);
-    config.into_iter().chain(shows).collect()
+    let queries = ["kubectl get nodes", "kubectl get pods -A"].map(String::from);
+    config.into_iter().chain(queries).collect()
 }
 
 /// Returns the steps that follow a restore on the node `first`.
 #[must_use]
-pub fn post_restore_steps(platform: Platform, first: &str, others: &[&str]) -> Vec<Instruction> {
+pub fn post_restore_steps(platform: Platform, first: &str, others: &[&str]) -> Vec<ManualStep> {
     let mut steps = vec![
-        Instruction {
+        ManualStep {
             text: format!(
                 "On {first}, inspect the cluster. Power off any running node that is \
                  missing from the node list. Such a node joined after the backup was taken, \
@@ -122,7 +122,7 @@ pub fn post_restore_steps(platform: Platform, first: &str, others: &[&str]) -> V
             ),
             commands: inspect_commands(platform),
         },
-        Instruction {
+        ManualStep {
             text: format!("On {first}, start the controllers and restart the kubelet:"),
             commands: continue_commands().into(),
         },
@@ -133,7 +133,7 @@ pub fn post_restore_steps(platform: Platform, first: &str, others: &[&str]) -> V
         return steps;
     }
     if !others.is_empty() {
-        steps.push(Instruction {
+        steps.push(ManualStep {
             text: format!(
                 "{ONE_AT_A_TIME_WARNING}Rejoin {}, one node at a time:",
                 others.join(", ")
@@ -141,11 +141,11 @@ pub fn post_restore_steps(platform: Platform, first: &str, others: &[&str]) -> V
             commands: rejoin_commands().into(),
         });
     }
-    steps.push(Instruction::new(
+    steps.push(ManualStep::new(
         "On each worker node:",
         &["systemctl restart kubelet"],
     ));
-    steps.push(Instruction::new(
+    steps.push(ManualStep::new(
         "Restart operators, CSI drivers and autoscalers to clear their stale caches. Run the \
          following for each of their namespaces:",
         &["kubectl -n NAMESPACE rollout restart deployment,daemonset"],

@@ -4,7 +4,7 @@
 //! See `docs/operations/etcd_backup_restore_encryption.md` in kubernetes/kops, and
 //! `cmd/etcd-manager-ctl/main.go` and `docs/backup-restore.md` in kubernetes-sigs/etcd-manager.
 
-use super::Instruction;
+use super::ManualStep;
 use text::shell::ShellCommand;
 
 /// Placeholders, in the kOps naming scheme, for when the backup stores are unknown.
@@ -30,7 +30,7 @@ pub fn backup_stores(manifests: &[String]) -> Vec<String> {
 
 /// Returns the steps for restoring etcd-manager's own backups.
 #[must_use]
-pub fn restore(stores: &[String]) -> Vec<Instruction> {
+pub fn restore(stores: &[String]) -> Vec<ManualStep> {
     let stores = if stores.is_empty() {
         PLACEHOLDER_STORES.map(String::from).to_vec()
     } else {
@@ -46,25 +46,25 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
         stores.iter().map(ctl).collect()
     };
     vec![
-        Instruction {
+        ManualStep {
             text: "On a machine with your kops credentials, list the backups and choose one for \
              each etcd cluster. You can download etcd-manager-ctl from the releases page at \
              github.com/kubernetes-sigs/etcd-manager:"
                 .into(),
             commands: commands("list-backups"),
         },
-        Instruction {
+        ManualStep {
             text: "On the same machine, queue the restore. It will not start until etcd-manager \
              is restarted:"
                 .into(),
             commands: commands("restore-backup BACKUP-NAME-FROM-LIST"),
         },
-        Instruction::new(
+        ManualStep::new(
             "On every control-plane node, stop etcd-manager. It restarts automatically, and \
              the restore begins once it is back up on all nodes:",
             &["crictl stop $(crictl ps -q --name '^etcd-manager$')"],
         ),
-        Instruction::new(
+        ManualStep::new(
             "Once the API server responds, compare the endpoints of the `kubernetes` \
              Service with the addresses of the control-plane nodes:",
             &[
@@ -72,7 +72,7 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
                 "kubectl get nodes -o wide",
             ],
         ),
-        Instruction::new(
+        ManualStep::new(
             "If the Service lists stale addresses, delete the API servers' lease keys from \
              etcd. Any API server that is running recreates its key immediately. Run the \
              following on a control-plane node, using an etcdctl that matches the etcd \
@@ -81,7 +81,7 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
                 "etcdctl --endpoints=https://127.0.0.1:4001 --cacert=/srv/kubernetes/kube-apiserver/etcd-ca.crt --cert=/srv/kubernetes/kube-apiserver/etcd-client.crt --key=/srv/kubernetes/kube-apiserver/etcd-client.key del --prefix /registry/masterleases/",
             ],
         ),
-        Instruction::new(
+        ManualStep::new(
             "On the machine with your kops credentials, start a rolling update so that the nodes \
              match the restored state. This replaces every node and deletes the etcd-lifeboat \
              backups stored on them, so first save any backups that you need:",
@@ -92,11 +92,11 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
 
 /// Explains how to retrieve objects from an etcd-lifeboat backup on kOps.
 #[must_use]
-pub fn scratch_restore_step(path: &str) -> Instruction {
+pub fn scratch_restore_step(path: &str) -> ManualStep {
     let restore = ShellCommand::new("etcd-lifeboat restore")
         .arg(path)
         .flag("--data-dir /root/etcd-scratch");
-    Instruction {
+    ManualStep {
         text: "etcd-manager cannot restore etcd-lifeboat backups. To retrieve individual objects \
          from such a backup, restore it to a scratch directory and start a standalone etcd \
          on that directory:"

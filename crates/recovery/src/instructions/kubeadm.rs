@@ -3,14 +3,14 @@
 //! See `content/en/docs/setup/production-environment/tools/kubeadm/high-availability.md` in
 //! kubernetes/website and `cmd/kubeadm/app/phases/etcd/local.go` in kubernetes/kubernetes.
 
-use super::Instruction;
+use super::ManualStep;
 use text::shell::ShellCommand;
 
-/// Returns the steps for replacing the destroyed `node`, to be run on the healthy node `working`.
+/// Returns the steps for replacing the destroyed `node`, to be run on the healthy node `healthy`.
 #[must_use]
-pub fn replace_node(node: &str, working: &str) -> Vec<Instruction> {
+pub fn replace_node(node: &str, healthy: &str) -> Vec<ManualStep> {
     let define_etcdctl = ShellCommand::new("etcdctl() { kubectl -n kube-system exec")
-        .arg(format!("etcd-{working}"))
+        .arg(format!("etcd-{healthy}"))
         .literal("-- etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt")
         .literal("--cert=/etc/kubernetes/pki/etcd/server.crt")
         .literal(r#"--key=/etc/kubernetes/pki/etcd/server.key "$@"; }"#);
@@ -18,9 +18,9 @@ pub fn replace_node(node: &str, working: &str) -> Vec<Instruction> {
         .option("-v name=", node)
         .literal(r#"'$3 == name { print $1 }'); do etcdctl member remove "$id"; done"#);
     vec![
-        Instruction {
+        ManualStep {
             text: format!(
-                "On {working} or another healthy control-plane node, remove {node} and its etcd \
+                "On {healthy} or another healthy control-plane node, remove {node} and its etcd \
                  member. Otherwise, the unreachable member will cause `kubeadm join` to fail:"
             ),
             commands: vec![
@@ -30,7 +30,7 @@ pub fn replace_node(node: &str, working: &str) -> Vec<Instruction> {
                 remove_member.into(),
             ],
         },
-        Instruction {
+        ManualStep {
             text: "On the same node, print the join command for the new machine. The certificate \
              key in the command is valid for 2 hours:"
                 .into(),
@@ -39,7 +39,7 @@ pub fn replace_node(node: &str, working: &str) -> Vec<Instruction> {
                 r#"kubeadm token create --certificate-key "${key:?}" --print-join-command"#.into(),
             ],
         },
-        Instruction {
+        ManualStep {
             text: "On the new machine, install the same kubelet, kubeadm and container runtime \
              versions as on the other nodes, then run the printed command (`kubeadm join … \
              --control-plane --certificate-key …`)."

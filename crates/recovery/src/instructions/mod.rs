@@ -3,13 +3,13 @@
 //!
 //! - [`cluster_restore`]: platforms that etcd-lifeboat restores itself.
 //! - [`kops`], [`kubeadm`], [`openshift`], [`rancher`]: procedures that use a platform's own tools.
-//! - [`scenarios`]: the runbook's failure scenarios.
+//! - [`runbook_scenarios`]: the runbook's failure scenarios.
 
 pub mod cluster_restore;
 pub mod kops;
 pub mod kubeadm;
 pub mod openshift;
 pub mod rancher;
-pub mod scenarios;
+pub mod runbook_scenarios;
 
-pub use text::instruction::{Instruction, format_numbered};
+pub use text::manual_steps::{ManualStep, format_numbered};

@@ -5,7 +5,7 @@
 //! `etcd-common-tools` in openshift/cluster-etcd-operator (`release-4.14` to `release-5.1`), and
 //! against "Disaster recovery" in the 4.17 and 4.22 documentation.
 
-use super::Instruction;
+use super::ManualStep;
 use text::shell::ShellCommand;
 
 pub const SCRIPTS_DIR: &str = "/usr/local/bin";
@@ -15,21 +15,21 @@ const BACKUP_SERVER_CONTAINER: &str = "\"etcd-backup-server\"";
 const KUBECONFIG: &str = "/etc/kubernetes/static-pod-resources/kube-apiserver-certs/secrets/node-kubeconfigs/localhost.kubeconfig";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OpenShiftScripts {
+pub struct OpenShiftScriptCapabilities {
     /// `disable-etcd.sh` and `quorum-restore.sh` exist, and `cluster-restore.sh` bumps the revision
     /// automatically (4.18 and later).
-    pub stops_and_keeps: bool,
+    pub has_quorum_restore: bool,
     /// The scripts would wait forever for etcd-lifeboat's backup server container to exit.
-    pub waits_for_ours: bool,
+    pub waits_for_backup_server: bool,
 }
 
-impl OpenShiftScripts {
+impl OpenShiftScriptCapabilities {
     /// Detects the capabilities from the contents of `cluster-restore.sh` and `quorum-restore.sh`.
     #[must_use]
     pub fn from_contents(cluster_restore: &str, quorum_restore: Option<&str>) -> Self {
-        OpenShiftScripts {
-            stops_and_keeps: quorum_restore.is_some(),
-            waits_for_ours: cluster_restore.contains(BACKUP_SERVER_CONTAINER),
+        OpenShiftScriptCapabilities {
+            has_quorum_restore: quorum_restore.is_some(),
+            waits_for_backup_server: cluster_restore.contains(BACKUP_SERVER_CONTAINER),
         }
     }
 
@@ -37,15 +37,15 @@ impl OpenShiftScripts {
     /// 1.31.
     #[must_use]
     pub fn for_version(kubernetes_minor: u32) -> Self {
-        OpenShiftScripts {
-            stops_and_keeps: kubernetes_minor >= 31,
-            waits_for_ours: (31..=33).contains(&kubernetes_minor),
+        OpenShiftScriptCapabilities {
+            has_quorum_restore: kubernetes_minor >= 31,
+            waits_for_backup_server: (31..=33).contains(&kubernetes_minor),
         }
     }
 
     fn run(self, script: &str) -> ShellCommand {
         let script = format!("{SCRIPTS_DIR}/{script}");
-        if self.waits_for_ours {
+        if self.waits_for_backup_server {
             ShellCommand::new("bash <(sed")
                 .arg(format!("s/{BACKUP_SERVER_CONTAINER}//"))
                 .arg(script)
@@ -68,29 +68,29 @@ pub enum OpenShiftRestoreSource<'a> {
 /// Returns the steps up to a stable cluster. `is_single` means a single control-plane node.
 #[must_use]
 pub fn restore(
-    scripts: OpenShiftScripts,
+    scripts: OpenShiftScriptCapabilities,
     source: OpenShiftRestoreSource<'_>,
     is_single: bool,
-) -> Vec<Instruction> {
+) -> Vec<ManualStep> {
     let mut steps = Vec::new();
     if !is_single {
-        steps.push(Instruction::new(
+        steps.push(ManualStep::new(
             "Open an SSH session to every control-plane node now, because `oc debug` does \
              not work without an API server.",
             &[],
         ));
         steps.push(stop_others(scripts));
     }
-    let why_changed = if scripts.waits_for_ours {
+    let patch_note = if scripts.waits_for_backup_server {
         ". The `sed` command patches the script so that it does not wait for the \
          etcd-lifeboat backup servers to exit"
     } else {
         ""
     };
-    let (place, command) = match source {
+    let (intro, command) = match source {
         OpenShiftRestoreSource::Backup(directory) => (
             "As root on the node that has the backup you chose, run the restore script",
-            if scripts.stops_and_keeps {
+            if scripts.has_quorum_restore {
                 ShellCommand::fragment()
             } else {
                 // Without this, clients would miss changes.
@@ -104,23 +104,23 @@ pub fn restore(
             scripts.run("quorum-restore.sh"),
         ),
     };
-    steps.push(Instruction {
-        text: format!("{place}{why_changed}:"),
+    steps.push(ManualStep {
+        text: format!("{intro}{patch_note}:"),
         commands: vec![command.into()],
     });
-    if !scripts.stops_and_keeps {
-        steps.push(Instruction::new(
+    if !scripts.has_quorum_restore {
+        steps.push(ManualStep::new(
             "On every control-plane node:",
             &["systemctl restart kubelet"],
         ));
     }
     let kubeconfig = format!("export KUBECONFIG={KUBECONFIG}");
-    steps.push(Instruction::new(
+    steps.push(ManualStep::new(
         "On the restored node, repeat `oc get nodes` until the API server responds, which \
          takes a few minutes:",
         &[&kubeconfig, "oc get nodes"],
     ));
-    steps.push(Instruction::new(
+    steps.push(ManualStep::new(
         "On any node that remains NotReady, move the kubelet certificates aside and restart the \
          kubelet so that it requests new ones. Then, on the restored node, list the certificate \
          signing requests and review each one before approving it:",
@@ -134,14 +134,14 @@ pub fn restore(
     steps
 }
 
-fn stop_others(scripts: OpenShiftScripts) -> Instruction {
-    let place = "As root, stop etcd on every control-plane node except the one where you will \
+fn stop_others(scripts: OpenShiftScriptCapabilities) -> ManualStep {
+    let intro = "As root, stop etcd on every control-plane node except the one where you will \
      run the restore:";
-    if scripts.stops_and_keeps {
-        return Instruction::new(place, &[&scripts.run("disable-etcd.sh").to_string()]);
+    if scripts.has_quorum_restore {
+        return ManualStep::new(intro, &[&scripts.run("disable-etcd.sh").to_string()]);
     }
-    Instruction::new(
-        place,
+    ManualStep::new(
+        intro,
         &[
             "mkdir -p /root/stopped && mv /etc/kubernetes/manifests/{etcd,kube-apiserver}-pod.yaml /root/stopped/",
             "until ids=$(crictl ps -q --name '^(etcd|kube-apiserver)$') && [ -z \"$ids\" ]; do sleep 2; done",
@@ -151,7 +151,7 @@ fn stop_others(scripts: OpenShiftScripts) -> Instruction {
 }
 
 /// Returns the steps that make the etcd operator redeploy the other members.
-fn roll_out(scripts: OpenShiftScripts, is_single: bool) -> Vec<Instruction> {
+fn roll_out(scripts: OpenShiftScriptCapabilities, is_single: bool) -> Vec<ManualStep> {
     let patch = |operator: &str| {
         ShellCommand::new("oc patch")
             .arg(operator)
@@ -170,19 +170,19 @@ fn roll_out(scripts: OpenShiftScripts, is_single: bool) -> Vec<Instruction> {
     let wait = "oc adm wait-for-stable-cluster";
     let mut steps = Vec::new();
     if is_single {
-        steps.push(Instruction::new(
+        steps.push(ManualStep::new(
             "Wait for the cluster to stabilize, which can take 15 minutes:",
             &[wait],
         ));
     } else {
-        steps.push(Instruction::new(
+        steps.push(ManualStep::new(
             "Disable the etcd quorum guard so that it does not block the rollout. Wait for \
              the cluster to stabilize (this can take 15 minutes), then re-enable the guard:",
             &[&off, wait, &guard("null")],
         ));
     }
-    if scripts.stops_and_keeps {
-        steps.push(Instruction::new(
+    if scripts.has_quorum_restore {
+        steps.push(ManualStep::new(
             "If the cluster does not stabilize because etcd is still down on some nodes, force a \
              redeployment from another terminal:",
             &[&patch("etcd")],
@@ -192,10 +192,10 @@ fn roll_out(scripts: OpenShiftScripts, is_single: bool) -> Vec<Instruction> {
     // The manifests were moved away, and only a new static pod revision recreates them.
     steps.insert(
         0,
-        Instruction::new("Force a redeployment of etcd:", &[&patch("etcd")]),
+        ManualStep::new("Force a redeployment of etcd:", &[&patch("etcd")]),
     );
     let others = ["kubeapiserver", "kubecontrollermanager", "kubescheduler"].map(patch);
-    steps.push(Instruction {
+    steps.push(ManualStep {
         text: "Force a redeployment of the other control-plane components:".into(),
         commands: others.into(),
     });
@@ -209,7 +209,7 @@ mod tests {
     /// The line of the scripts in `release-4.18` to `release-4.20`.
     const WAITS: &str = r#"ETCD_STATIC_POD_CONTAINERS=("etcd" "etcdctl" "etcd-metrics" "etcd-readyz" "etcd-rev" "etcd-backup-server")"#;
 
-    fn text(steps: &[Instruction]) -> String {
+    fn text(steps: &[ManualStep]) -> String {
         super::super::format_numbered(steps).join("\n")
     }
 
@@ -217,8 +217,8 @@ mod tests {
     #[test]
     fn steps_use_only_available_scripts() {
         let backup = OpenShiftRestoreSource::Backup("/backups/a");
-        let old = OpenShiftScripts::from_contents("", None);
-        assert_eq!(old, OpenShiftScripts::for_version(30));
+        let old = OpenShiftScriptCapabilities::from_contents("", None);
+        assert_eq!(old, OpenShiftScriptCapabilities::for_version(30));
         let old = text(&restore(old, backup, false));
         for expected in [
             "ETCD_ETCDCTL_RESTORE_ENABLE_BUMP=true /usr/local/bin/cluster-restore.sh /backups/a\n",
@@ -229,8 +229,8 @@ mod tests {
         }
         assert!(!old.contains("quorum-restore") && !old.contains("disable-etcd"));
 
-        let new = OpenShiftScripts::from_contents("", Some(""));
-        assert_eq!(new, OpenShiftScripts::for_version(34));
+        let new = OpenShiftScriptCapabilities::from_contents("", Some(""));
+        assert_eq!(new, OpenShiftScriptCapabilities::for_version(34));
         let all = text(&restore(new, backup, false));
         let order = [
             "SSH session",
@@ -255,8 +255,8 @@ mod tests {
 
     #[test]
     fn scripts_are_patched_to_ignore_backup_server() {
-        let scripts = OpenShiftScripts::from_contents(WAITS, Some(WAITS));
-        assert_eq!(scripts, OpenShiftScripts::for_version(33));
+        let scripts = OpenShiftScriptCapabilities::from_contents(WAITS, Some(WAITS));
+        assert_eq!(scripts, OpenShiftScriptCapabilities::for_version(33));
         let command = scripts.run("disable-etcd.sh").to_string();
         assert_eq!(
             command,

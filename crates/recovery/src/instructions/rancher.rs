@@ -8,8 +8,8 @@
 //! - k3s-io/k3s: `pkg/cli/server/server.go`, `pkg/cluster/bootstrap.go`
 //! - rancher/rke2: `bundle/bin/rke2-killall.sh` (commit 6ce1a80)
 
-use super::Instruction;
-use platform::rancher::RancherServer;
+use super::ManualStep;
+use platform::rancher::RancherServerConfig;
 use text::shell::ShellCommand;
 
 /// The data that the restored cluster starts from.
@@ -25,17 +25,17 @@ pub enum RancherRestoreSource<'a> {
 /// those servers to the user.
 #[must_use]
 pub fn restore(
-    server: &RancherServer,
+    server: &RancherServerConfig,
     source: RancherRestoreSource<'_>,
     first: &str,
     others: &str,
-) -> Vec<Instruction> {
+) -> Vec<ManualStep> {
     let unit = server.unit;
     let mut steps = vec![stop(server)];
     let mut command = server.reset_command();
-    let mut place = format!("On {first}");
+    let mut intro = format!("On {first}");
     if let RancherRestoreSource::Backup(backup) = source {
-        steps.push(Instruction {
+        steps.push(ManualStep {
             text: format!(
                 "On {first}, convert the backup to a snapshot file. The command also bumps \
                  the revision so that Kubernetes clients refresh their caches after the \
@@ -49,22 +49,22 @@ pub fn restore(
                     .into(),
             ],
         });
-        place = "On the same server".into();
+        intro = "On the same server".into();
         // If a bucket is configured, the server would otherwise look for the path there.
         command += " --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false";
     }
-    steps.push(Instruction {
-        text: format!("{place}, reset the cluster{}", reset_prerequisites(server)),
+    steps.push(ManualStep {
+        text: format!("{intro}, reset the cluster{}", reset_prerequisites(server)),
         commands: vec![command],
     });
-    let put_back = if server.joins_by.is_empty() {
+    let reminder = if server.join_files.is_empty() {
         ""
     } else {
         ". Do not add the `server` setting back until the other servers have rejoined"
     };
-    steps.push(Instruction {
+    steps.push(ManualStep {
         text: format!(
-            "Wait for the reset to finish, then start the service on the same server{put_back}:"
+            "Wait for the reset to finish, then start the service on the same server{reminder}:"
         ),
         commands: vec![ShellCommand::new("systemctl start").arg(unit).into()],
     });
@@ -78,13 +78,13 @@ pub fn restore(
 /// Returns the steps for rejoining a failed server to a healthy cluster. `server` must hold the
 /// address of a healthy server.
 #[must_use]
-pub fn replace_member(server: &RancherServer) -> Vec<Instruction> {
+pub fn replace_member(server: &RancherServerConfig) -> Vec<ManualStep> {
     let kubectl = match server.name {
         "rke2" => "/var/lib/rancher/rke2/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
         _ => "k3s kubectl",
     };
     vec![
-        Instruction::new(
+        ManualStep::new(
             "Check this server's logs and try restarting the service. If that does not fix the \
              problem, remove this node from the cluster by running the following on a healthy \
              server:",
@@ -98,29 +98,29 @@ pub fn replace_member(server: &RancherServer) -> Vec<Instruction> {
 }
 
 /// Returns the step that stops etcd on a single server, which must precede [`rejoin`].
-pub(super) fn stop_one(server: &RancherServer, node: &str) -> Instruction {
+pub(super) fn stop_one(server: &RancherServerConfig, node: &str) -> ManualStep {
     let pods = match server.name {
         "rke2" => " and all of its pods",
         _ => "",
     };
-    Instruction {
+    ManualStep {
         text: format!("On {node}, stop the service{pods}:"),
         ..stop(server)
     }
 }
 
-fn stop(server: &RancherServer) -> Instruction {
+fn stop(server: &RancherServerConfig) -> ManualStep {
     let stop = ShellCommand::new("systemctl stop")
         .arg(server.unit)
         .to_string();
     if server.name != "rke2" {
-        return Instruction::new("On every server, stop the service:", &[&stop]);
+        return ManualStep::new("On every server, stop the service:", &[&stop]);
     }
     let data_dir = (!server.has_default_data_dir()).then_some(&server.data_dir);
     let kill_all = ShellCommand::fragment()
         .options("RKE2_DATA_DIR=", data_dir)
         .literal("rke2-killall.sh");
-    Instruction::new(
+    ManualStep::new(
         "On every server, stop the service and run rke2-killall.sh. Stopping the service \
          alone leaves etcd running. The script kills etcd and every other pod on the server:",
         &[&stop, &kill_all.to_string()],
@@ -128,15 +128,15 @@ fn stop(server: &RancherServer) -> Instruction {
 }
 
 /// Describes the prerequisites of the reset, which refuses to run while `server` is configured.
-fn reset_prerequisites(server: &RancherServer) -> String {
-    let mut text = match server.joins_by.as_slice() {
+fn reset_prerequisites(server: &RancherServerConfig) -> String {
+    let mut text = match server.join_files.as_slice() {
         [] => String::new(),
-        places => format!(
+        files => format!(
             ". The reset fails if `server` is set, so first remove that setting from {}",
-            places.join(" and ")
+            files.join(" and ")
         ),
     };
-    if server.has_own_variables {
+    if server.has_unit_variables {
         text += &format!(
             ". The command runs outside systemd, so you must first export the Environment= \
              variables defined in {}.service",
@@ -149,8 +149,8 @@ fn reset_prerequisites(server: &RancherServer) -> String {
 /// Returns the step that rejoins a server with an empty database. Without `server` and a token in
 /// its configuration (the first server has neither), it would start its own empty cluster.
 #[must_use]
-pub fn rejoin(server: &RancherServer, others: &str) -> Instruction {
-    let RancherServer {
+pub fn rejoin(server: &RancherServerConfig, others: &str) -> ManualStep {
+    let RancherServerConfig {
         name,
         unit,
         data_dir,
@@ -159,24 +159,24 @@ pub fn rejoin(server: &RancherServer, others: &str) -> Instruction {
     let port = if *name == "rke2" { 9345 } else { 6443 };
     let address = server.address.as_deref();
     let address = address.unwrap_or("RESTORED-SERVER-ADDRESS");
-    let parts = format!("/etc/rancher/{name}/config.yaml.d");
+    let config_dir = format!("/etc/rancher/{name}/config.yaml.d");
     let db = format!("{data_dir}/server/db");
     let write_config = ShellCommand::new(r"printf 'server: %s\ntoken-file: %s\n'")
         .arg(format!("https://{address}:{port}"))
         .arg(format!("{data_dir}/server/token"))
-        .redirect(format!("{parts}/99-join.yaml"));
+        .redirect(format!("{config_dir}/99-join.yaml"));
     let move_db = ShellCommand::new("mv")
         .arg(&db)
         .arg(&db)
         .suffix(".$(date +%s)");
-    Instruction {
+    ManualStep {
         text: format!(
             "To rejoin the cluster, run the following on {others}. The commands move the old etcd \
              data aside and add a `server` setting that points to a healthy server. Without \
              that setting, the node would start a new, empty cluster instead of rejoining:"
         ),
         commands: vec![
-            ShellCommand::new("mkdir -p").arg(parts).into(),
+            ShellCommand::new("mkdir -p").arg(config_dir).into(),
             write_config.into(),
             move_db
                 .and(ShellCommand::new("systemctl start").arg(unit))
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use platform::Platform;
 
-    fn commands(steps: &[Instruction]) -> Vec<&str> {
+    fn commands(steps: &[ManualStep]) -> Vec<&str> {
         let commands = steps.iter().flat_map(|step| &step.commands);
         commands.map(String::as_str).collect()
     }
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn rke2_steps_never_start_a_second_cluster() {
         let address = Some("10.0.0.1".to_string());
-        let mut server = RancherServer::with_defaults(Platform::Rke2, address).unwrap();
+        let mut server = RancherServerConfig::with_defaults(Platform::Rke2, address).unwrap();
         let steps = restore(
             &server,
             RancherRestoreSource::Backup("/backups/a"),
@@ -232,18 +232,18 @@ mod tests {
 
     #[test]
     fn single_server_has_no_rejoin_step() {
-        let server = RancherServer::with_defaults(Platform::K3s, None).unwrap();
+        let server = RancherServerConfig::with_defaults(Platform::K3s, None).unwrap();
         let steps = restore(&server, RancherRestoreSource::Backup("latest"), "node1", "");
         assert_eq!(commands(&steps).last().unwrap(), &"systemctl start k3s");
     }
 
     #[test]
     fn reset_drops_join_settings() {
-        let mut server = RancherServer::with_defaults(Platform::K3s, None).unwrap();
+        let mut server = RancherServerConfig::with_defaults(Platform::K3s, None).unwrap();
         server.command =
             "/usr/local/bin/k3s server --server https://a:6443 --flannel-backend=none".into();
         server.has_join_variable = true;
-        server.joins_by = vec!["/etc/rancher/k3s/config.yaml".into()];
+        server.join_files = vec!["/etc/rancher/k3s/config.yaml".into()];
         let steps = restore(&server, RancherRestoreSource::Disk, "node1", "the others");
         assert_eq!(
             steps[1].commands,

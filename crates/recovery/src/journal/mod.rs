@@ -10,8 +10,8 @@
 pub mod rollback_action;
 
 use jiff::Timestamp;
-use platform::control_plane::{Component, ComponentInstance, ComponentLauncher};
-use restore::options::ranking::{RecoveryOption, RecoverySource};
+use platform::control_plane::{ComponentLauncher, ControlPlaneComponent, InstalledComponent};
+use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
 use serde::{Deserialize, Serialize};
 
 pub const VERSION: u32 = 1;
@@ -23,7 +23,7 @@ pub const WORK_DIR_PREFIX: &str = "lifeboat-";
 /// A journaled change to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum NodeOperation {
+pub enum RecoveryOperation {
     /// Starts a new cluster from a backup.
     Restore,
     /// Starts a new cluster from this member's own data.
@@ -81,7 +81,7 @@ impl OperationStep {
     }
 }
 
-impl NodeOperation {
+impl RecoveryOperation {
     pub(crate) fn is_restore(self) -> bool {
         matches!(self, Self::Restore | Self::RestoreFromDisk)
     }
@@ -148,7 +148,7 @@ pub struct Journal {
     pub version: u32,
     /// A random ID, used in the names of the directories that are moved aside.
     pub id: String,
-    pub operation: NodeOperation,
+    pub operation: RecoveryOperation,
     /// The next step, which may already have started.
     pub next: OperationStep,
     pub started_at: Timestamp,
@@ -191,7 +191,7 @@ pub struct Journal {
     pub without: Vec<String>,
     /// `None` if the restored cluster starts with this member alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub together: Option<MultiMemberRestore>,
+    pub together: Option<MultiMemberRestoreSettings>,
     /// The revision at which the restored cluster starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
@@ -221,14 +221,15 @@ pub struct Journal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollForwardTarget {
     /// The cluster's incarnation number in the change log.
-    pub life: u64,
+    #[serde(rename = "life")]
+    pub incarnation: u64,
     /// The last revision that is restored.
     pub revision: i64,
 }
 
 /// Settings for restoring several members together. They must be identical on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MultiMemberRestore {
+pub struct MultiMemberRestoreSettings {
     /// All members, as comma-separated `NAME=URL` pairs.
     pub members: String,
     pub restore_id: String,
@@ -238,7 +239,7 @@ pub struct MultiMemberRestore {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedComponent {
-    pub component: Component,
+    pub component: ControlPlaneComponent,
     #[serde(flatten)]
     pub started_by: ComponentLauncher,
     /// The command line, which identifies the component's process.
@@ -247,11 +248,11 @@ pub struct StoppedComponent {
 
 impl StoppedComponent {
     #[must_use]
-    pub fn new(part: &ComponentInstance) -> Self {
+    pub fn new(instance: &InstalledComponent) -> Self {
         StoppedComponent {
-            component: part.component,
-            started_by: part.started_by.clone(),
-            command: part.command.clone(),
+            component: instance.component,
+            started_by: instance.started_by.clone(),
+            command: instance.command.clone(),
         }
     }
 }
@@ -269,33 +270,33 @@ pub enum JournalError {
          wrote this file"
     )]
     Version { found: u32 },
-    #[error("invalid value {found:?} for {what}")]
-    Value { what: &'static str, found: String },
+    #[error("invalid value {found:?} for {field}")]
+    Value { field: &'static str, found: String },
 }
 
 impl Journal {
-    /// Creates the journal of a new operation. `before` is the journal of a preceding fence
+    /// Creates the journal of a new operation. `fence` is the journal of a preceding fence
     /// operation, whose ID is reused because it names the data that was moved aside.
     #[must_use]
     pub fn begin(
-        operation: NodeOperation,
-        parts: &[ComponentInstance],
-        before: Option<&Journal>,
+        operation: RecoveryOperation,
+        components: &[InstalledComponent],
+        fence: Option<&Journal>,
         new_id: &str,
         now: Timestamp,
     ) -> Self {
         Journal {
             version: VERSION,
-            id: before.map_or_else(|| new_id.to_string(), |before| before.id.clone()),
+            id: fence.map_or_else(|| new_id.to_string(), |fence| fence.id.clone()),
             operation,
             next: operation.first_step(),
             started_at: now,
-            stopped: parts.iter().map(StoppedComponent::new).collect(),
-            was_stood_down: before.is_some(),
+            stopped: components.iter().map(StoppedComponent::new).collect(),
+            was_stood_down: fence.is_some(),
             is_undone: false,
             has_abandoned_member: false,
-            had_quorum: before.is_some_and(|before| before.had_quorum),
-            began_new_cluster: before.is_some_and(|before| before.began_new_cluster),
+            had_quorum: fence.is_some_and(|fence| fence.had_quorum),
+            began_new_cluster: fence.is_some_and(|fence| fence.began_new_cluster),
             backup: None,
             later: None,
             recovery_point: None,
@@ -309,17 +310,17 @@ impl Journal {
             learner_id: None,
             from_earlier: None,
             earlier_waits: false,
-            waiting: before.and_then(|before| before.waiting.clone()),
+            waiting: fence.and_then(|fence| fence.waiting.clone()),
             endpoint: None,
         }
     }
 
     /// Turns a restore that has not started into one from the member's own files.
     pub fn switch_to_disk_restore(&mut self, option: &RecoveryOption) {
-        self.operation = NodeOperation::RestoreFromDisk;
+        self.operation = RecoveryOperation::RestoreFromDisk;
         self.next = self.operation.first_step();
         self.recovery_point = option.revision;
-        self.database_only = option.source == RecoverySource::Database;
+        self.database_only = option.source == RecoveryOptionSource::Database;
     }
 
     pub fn from_json(json: &[u8]) -> Result<Self, JournalError> {
@@ -329,42 +330,42 @@ impl Journal {
                 found: journal.version,
             });
         }
-        let wrong = |what, found: &str| {
+        let invalid = |field, found: &str| {
             Err(JournalError::Value {
-                what,
+                field,
                 found: found.chars().take(80).collect(),
             })
         };
         // These values are used in file names.
         if journal.id.is_empty() || !journal.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return wrong("id", &journal.id);
+            return invalid("id", &journal.id);
         }
         if journal.earlier_waits && journal.waiting.is_none() {
             journal.waiting.clone_from(&journal.from_earlier);
         }
-        for (what, own) in [
+        for (field, dir) in [
             ("from_earlier", &journal.from_earlier),
             ("waiting", &journal.waiting),
         ] {
-            let Some(own) = own else { continue };
-            let id = own.strip_prefix(WORK_DIR_PREFIX).unwrap_or_default();
+            let Some(dir) = dir else { continue };
+            let id = dir.strip_prefix(WORK_DIR_PREFIX).unwrap_or_default();
             if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                return wrong(what, own);
+                return invalid(field, dir);
             }
         }
         for stopped in &journal.stopped {
-            let (what, name) = match &stopped.started_by {
+            let (field, name) = match &stopped.started_by {
                 ComponentLauncher::Manifest(file) => ("file", file),
                 ComponentLauncher::Unit(unit) => ("unit", unit),
             };
             if name.is_empty() || name.contains('/') || name.starts_with(['.', '-']) {
-                return wrong(what, name);
+                return invalid(field, name);
             }
         }
         if journal.operation.steps().contains(&journal.next) {
             Ok(journal)
         } else {
-            wrong("next", &format!("{:?}", journal.next))
+            invalid("next", &format!("{:?}", journal.next))
         }
     }
 
@@ -376,8 +377,8 @@ impl Journal {
             let mut members = together.members.split(',');
             members.any(|member| {
                 let parts = member.split_once('=');
-                parts.is_some_and(|(own, url)| {
-                    own.trim() == name && peer_urls.iter().any(|other| other == url.trim())
+                parts.is_some_and(|(member_name, url)| {
+                    member_name.trim() == name && peer_urls.iter().any(|other| other == url.trim())
                 })
             })
         })
@@ -403,7 +404,7 @@ impl Journal {
     /// Returns whether this is an unfinished fence operation that a rollback started.
     #[must_use]
     pub fn is_unfinished_rollback_fence(&self) -> bool {
-        self.operation == NodeOperation::StandDown
+        self.operation == RecoveryOperation::StandDown
             && self.next != OperationStep::Done
             // Version 0.1.0 sets only `has_abandoned_member`.
             && (self.was_stood_down || self.has_abandoned_member)
@@ -413,7 +414,7 @@ impl Journal {
     #[must_use]
     pub fn to_rollback_fence(&self) -> Journal {
         Journal {
-            operation: NodeOperation::StandDown,
+            operation: RecoveryOperation::StandDown,
             next: OperationStep::Stop,
             was_stood_down: true,
             is_undone: false,
@@ -421,7 +422,8 @@ impl Journal {
             has_abandoned_member: self.next >= OperationStep::StartEtcd && !self.is_undone,
             // The joined cluster may be a restored one, and may be unreachable later.
             began_new_cluster: self.began_new_cluster
-                || self.operation == NodeOperation::Join && self.next >= OperationStep::AddMember,
+                || self.operation == RecoveryOperation::Join
+                    && self.next >= OperationStep::AddMember,
             together: None,
             backup: None,
             later: None,
@@ -445,7 +447,7 @@ impl Journal {
 mod tests {
     use super::*;
 
-    fn journal(operation: NodeOperation, next: OperationStep) -> Journal {
+    fn journal(operation: RecoveryOperation, next: OperationStep) -> Journal {
         let id = "0123456789abcdef";
         let begun = Journal::begin(operation, &[], None, id, Timestamp::UNIX_EPOCH);
         Journal { next, ..begun }
@@ -454,12 +456,12 @@ mod tests {
     #[test]
     fn co_restored_members_match_by_name_and_url() {
         let journal = Journal {
-            together: Some(MultiMemberRestore {
+            together: Some(MultiMemberRestoreSettings {
                 members: "a=https://10.0.0.1:2380, b=https://10.0.0.2:2380".into(),
                 restore_id: String::new(),
                 revision: None,
             }),
-            ..journal(NodeOperation::Restore, OperationStep::Build)
+            ..journal(RecoveryOperation::Restore, OperationStep::Build)
         };
         let urls = |url: &str| vec![url.to_string()];
         assert!(journal.is_restored_with("b", &urls("https://10.0.0.2:2380")));
@@ -475,14 +477,14 @@ mod tests {
         let down = Journal {
             from_earlier: waiting.clone(),
             earlier_waits: true,
-            ..journal(NodeOperation::StandDown, OperationStep::Done)
+            ..journal(RecoveryOperation::StandDown, OperationStep::Done)
         };
         let json = serde_json::to_string(&down).unwrap();
         let down = Journal::from_json(json.as_bytes()).unwrap();
         for operation in [
-            NodeOperation::Restore,
-            NodeOperation::RestoreFromDisk,
-            NodeOperation::Join,
+            RecoveryOperation::Restore,
+            RecoveryOperation::RestoreFromDisk,
+            RecoveryOperation::Join,
         ] {
             let id = "0123456789abcdef";
             let begun = Journal::begin(operation, &[], Some(&down), id, Timestamp::UNIX_EPOCH);
@@ -496,10 +498,10 @@ mod tests {
     #[test]
     fn steps_advance_in_order() {
         for operation in [
-            NodeOperation::Restore,
-            NodeOperation::RestoreFromDisk,
-            NodeOperation::StandDown,
-            NodeOperation::Join,
+            RecoveryOperation::Restore,
+            RecoveryOperation::RestoreFromDisk,
+            RecoveryOperation::StandDown,
+            RecoveryOperation::Join,
         ] {
             let first = *operation.steps().first().unwrap();
             let mut journal = journal(operation, first);
@@ -520,7 +522,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_journals() {
-        let good = journal(NodeOperation::Restore, OperationStep::Place);
+        let good = journal(RecoveryOperation::Restore, OperationStep::Place);
         let json = serde_json::to_string(&good).unwrap();
         assert_eq!(Journal::from_json(json.as_bytes()).unwrap(), good);
         for (from, to, problem) in [

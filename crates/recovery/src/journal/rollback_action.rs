@@ -4,26 +4,26 @@
 //! The old member restarts only if no member of a new cluster has been started on the node.
 //! Anything else risks split brain.
 
-use crate::journal::{Journal, NodeOperation, OperationStep};
+use crate::journal::{Journal, OperationStep, RecoveryOperation};
 use serde::{Serialize, Serializer};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RollbackAction {
     /// Nothing has been stopped yet. Removes what was built.
-    Forget,
+    Discard,
     /// Moves everything back and restarts the old member.
-    OldMember,
+    RestartOldMember,
     /// Fences the node. Either no new member was started, or it can still leave its cluster.
-    StandDown,
+    Fence,
     /// Fences the node and never restarts the old member, because the new one may have served.
-    GiveUp,
+    Abandon,
     /// A rollback is not possible.
-    Closed,
+    Unavailable,
 }
 
 /// The on-disk state of a node that a rollback depends on.
 #[derive(Debug, Clone, Copy)]
-pub struct RollbackNodeState {
+pub struct RollbackPreconditions {
     /// Whether the kubelet or systemd may start etcd.
     pub etcd_can_start: bool,
     /// Whether the old member's data exists, in place or moved aside. Without it, etcd would start
@@ -33,35 +33,35 @@ pub struct RollbackNodeState {
 
 impl RollbackAction {
     #[must_use]
-    pub fn for_journal(journal: &Journal, node: RollbackNodeState) -> Self {
+    pub fn for_journal(journal: &Journal, node: RollbackPreconditions) -> Self {
         match journal.operation {
             // Finish what an earlier rollback started.
-            NodeOperation::StandDown if journal.is_unfinished_rollback_fence() => Self::StandDown,
-            NodeOperation::StandDown if node.has_old_member && !journal.began_new_cluster => {
-                Self::OldMember
+            RecoveryOperation::StandDown if journal.is_unfinished_rollback_fence() => Self::Fence,
+            RecoveryOperation::StandDown if node.has_old_member && !journal.began_new_cluster => {
+                Self::RestartOldMember
             }
-            NodeOperation::StandDown if journal.is_undone => Self::StandDown,
-            NodeOperation::StandDown => Self::Closed,
+            RecoveryOperation::StandDown if journal.is_undone => Self::Fence,
+            RecoveryOperation::StandDown => Self::Unavailable,
             // The cluster may need a voting member for quorum.
-            NodeOperation::Join if journal.next > OperationStep::Promote => Self::Closed,
-            NodeOperation::Join => Self::StandDown,
-            NodeOperation::Restore | NodeOperation::RestoreFromDisk => {
+            RecoveryOperation::Join if journal.next > OperationStep::Promote => Self::Unavailable,
+            RecoveryOperation::Join => Self::Fence,
+            RecoveryOperation::Restore | RecoveryOperation::RestoreFromDisk => {
                 // During a rollback, the member that can start is the old one.
                 if !journal.is_undone && journal.next > OperationStep::StartEtcd {
-                    Self::Closed
+                    Self::Unavailable
                 } else if !journal.is_undone
                     && journal.next == OperationStep::StartEtcd
                     && node.etcd_can_start
                 {
-                    Self::GiveUp
+                    Self::Abandon
                 } else if journal.was_stood_down {
-                    Self::StandDown
+                    Self::Fence
                 } else if journal.next == OperationStep::Build {
-                    Self::Forget
+                    Self::Discard
                 } else if node.has_old_member {
-                    Self::OldMember
+                    Self::RestartOldMember
                 } else {
-                    Self::StandDown
+                    Self::Fence
                 }
             }
         }
@@ -72,7 +72,7 @@ impl RollbackAction {
         &self,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        (*self != Self::Closed).serialize(serializer)
+        (*self != Self::Unavailable).serialize(serializer)
     }
 }
 
@@ -81,21 +81,21 @@ mod tests {
     use super::*;
     use jiff::Timestamp;
 
-    const ALL: [NodeOperation; 4] = [
-        NodeOperation::Restore,
-        NodeOperation::RestoreFromDisk,
-        NodeOperation::StandDown,
-        NodeOperation::Join,
+    const ALL: [RecoveryOperation; 4] = [
+        RecoveryOperation::Restore,
+        RecoveryOperation::RestoreFromDisk,
+        RecoveryOperation::StandDown,
+        RecoveryOperation::Join,
     ];
 
-    fn journal(operation: NodeOperation, next: OperationStep) -> Journal {
+    fn journal(operation: RecoveryOperation, next: OperationStep) -> Journal {
         let id = "0123456789abcdef";
         let begun = Journal::begin(operation, &[], None, id, Timestamp::UNIX_EPOCH);
         Journal { next, ..begun }
     }
 
-    fn on_node(etcd_can_start: bool, has_old_member: bool) -> RollbackNodeState {
-        RollbackNodeState {
+    fn on_node(etcd_can_start: bool, has_old_member: bool) -> RollbackPreconditions {
+        RollbackPreconditions {
             etcd_can_start,
             has_old_member,
         }
@@ -105,35 +105,35 @@ mod tests {
     fn restore_is_reversible_until_new_member_starts() {
         let restore = |next, can_start| {
             RollbackAction::for_journal(
-                &journal(NodeOperation::Restore, next),
+                &journal(RecoveryOperation::Restore, next),
                 on_node(can_start, true),
             )
         };
-        assert_eq!(restore(OperationStep::Build, true), RollbackAction::Forget);
+        assert_eq!(restore(OperationStep::Build, true), RollbackAction::Discard);
         assert_eq!(
             restore(OperationStep::Place, false),
-            RollbackAction::OldMember
+            RollbackAction::RestartOldMember
         );
         assert_eq!(
             restore(OperationStep::StartEtcd, false),
-            RollbackAction::OldMember
+            RollbackAction::RestartOldMember
         );
         assert_eq!(
             restore(OperationStep::StartEtcd, true),
-            RollbackAction::GiveUp
+            RollbackAction::Abandon
         );
         assert_eq!(
             restore(OperationStep::StartApiServer, true),
-            RollbackAction::Closed
+            RollbackAction::Unavailable
         );
         let undone = Journal {
             is_undone: true,
-            ..journal(NodeOperation::Restore, OperationStep::StartEtcd)
+            ..journal(RecoveryOperation::Restore, OperationStep::StartEtcd)
         };
         let way = RollbackAction::for_journal(&undone, on_node(true, true));
         assert_eq!(
             way,
-            RollbackAction::OldMember,
+            RollbackAction::RestartOldMember,
             "what can start is the old one"
         );
     }
@@ -141,9 +141,9 @@ mod tests {
     #[test]
     fn interrupted_rollback_can_always_finish() {
         for operation in [
-            NodeOperation::Restore,
-            NodeOperation::RestoreFromDisk,
-            NodeOperation::StandDown,
+            RecoveryOperation::Restore,
+            RecoveryOperation::RestoreFromDisk,
+            RecoveryOperation::StandDown,
         ] {
             for next in operation.steps() {
                 for (can_start, has_old) in
@@ -155,7 +155,7 @@ mod tests {
                     };
                     let way = RollbackAction::for_journal(&undone, on_node(can_start, has_old));
                     assert!(
-                        ![RollbackAction::Closed, RollbackAction::GiveUp].contains(&way),
+                        ![RollbackAction::Unavailable, RollbackAction::Abandon].contains(&way),
                         "{undone:?}"
                     );
                 }
@@ -173,7 +173,7 @@ mod tests {
                         ..journal(operation, *next)
                     };
                     let way = RollbackAction::for_journal(&journal, on_node(false, false));
-                    assert_ne!(way, RollbackAction::OldMember, "{journal:?}");
+                    assert_ne!(way, RollbackAction::RestartOldMember, "{journal:?}");
                 }
             }
         }
@@ -183,7 +183,7 @@ mod tests {
     fn old_member_never_restarts_after_new_cluster() {
         let given_up = Journal {
             began_new_cluster: true,
-            ..journal(NodeOperation::Restore, OperationStep::StartEtcd).to_rollback_fence()
+            ..journal(RecoveryOperation::Restore, OperationStep::StartEtcd).to_rollback_fence()
         };
         let id = "0123456789abcdef";
         for operation in ALL {
@@ -199,7 +199,7 @@ mod tests {
                 };
                 for journal in [down, later] {
                     let way = RollbackAction::for_journal(&journal, on_node(false, true));
-                    assert_ne!(way, RollbackAction::OldMember, "{journal:?}");
+                    assert_ne!(way, RollbackAction::RestartOldMember, "{journal:?}");
                 }
             }
         }
@@ -214,25 +214,26 @@ mod tests {
         ] {
             let down = Journal {
                 next: OperationStep::Done,
-                ..journal(NodeOperation::Join, next).to_rollback_fence()
+                ..journal(RecoveryOperation::Join, next).to_rollback_fence()
             };
             let way = RollbackAction::for_journal(&down, on_node(false, true));
-            assert_eq!(way, RollbackAction::Closed, "{next:?}");
+            assert_eq!(way, RollbackAction::Unavailable, "{next:?}");
         }
     }
 
     #[test]
     fn next_rollback_finishes_interrupted_fence() {
-        let mut down = journal(NodeOperation::Join, OperationStep::MoveAside).to_rollback_fence();
+        let mut down =
+            journal(RecoveryOperation::Join, OperationStep::MoveAside).to_rollback_fence();
         assert_eq!(
             RollbackAction::for_journal(&down, on_node(true, true)),
-            RollbackAction::StandDown
+            RollbackAction::Fence
         );
         down.next = OperationStep::Done;
         let way = RollbackAction::for_journal(&down, on_node(false, true));
         assert_eq!(
             way,
-            RollbackAction::OldMember,
+            RollbackAction::RestartOldMember,
             "it is stood down, as others are"
         );
     }

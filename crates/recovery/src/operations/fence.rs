@@ -1,13 +1,13 @@
 //! Fences a node, so that another node can be restored, or this one from different data.
 
 use crate::console::Console;
-use crate::diagnosis::{MemberState, NodeSituation, advise};
+use crate::diagnosis::{DiagnosedSituation, LocalMemberState, advise};
 use crate::error::{Result, bail};
-use crate::inspect::survey::survey;
+use crate::inspect::node_and_peers::survey;
 use crate::journal::rollback_action::RollbackAction;
-use crate::journal::{Journal, NodeOperation, OperationStep};
-use crate::node::LocalNode;
-use crate::operations::resume::{new_journal, run_operation};
+use crate::journal::{Journal, OperationStep, RecoveryOperation};
+use crate::local_node::LocalNode;
+use crate::operations::join_and_resume::{new_journal, run_operation};
 use crate::operations::rollback::roll_back_to_fenced;
 use crate::preflight::checks::check_node;
 use jiff::Timestamp;
@@ -16,8 +16,8 @@ use restore::random_restore_id;
 /// Stops this node's control plane and moves its member's data aside.
 pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()> {
     check_node(&node)?;
-    if let Some(begun) = node.journal.clone()
-        && can_be_abandoned(&node, &begun)
+    if let Some(unfinished) = node.journal.clone()
+        && can_be_abandoned(&node, &unfinished)
     {
         console.confirm(
             node.name(),
@@ -25,15 +25,15 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
                 "The unfinished {} operation will be abandoned, and any control-plane components \
                  still running on this node will be stopped. This node's previous etcd data will \
                  be retained.",
-                begun.operation.name()
+                unfinished.operation.name()
             ),
         )?;
-        return roll_back_to_fenced(&mut node, &begun, console).await;
+        return roll_back_to_fenced(&mut node, &unfinished, console).await;
     }
     let served = node.journal.clone().filter(has_served);
     let mut journal = match &served {
         Some(served) => fence_journal_after(&node, served)?,
-        None => new_journal(&node, NodeOperation::StandDown)?,
+        None => new_journal(&node, RecoveryOperation::StandDown)?,
     };
     if journal.was_stood_down {
         bail!(
@@ -41,15 +41,15 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
              cluster-restore` to see the next step"
         );
     }
-    let facts = survey(&node).await.facts;
-    let works = match (advise(&facts).situation, &facts.member) {
+    let inputs = survey(&node).await.facts;
+    let warning = match (advise(&inputs).situation, &inputs.member) {
         // Leave `had_quorum` unset: the newest backup predates the loss and is safe to restore.
-        (NodeSituation::DataLost, _) => {
+        (DiagnosedSituation::DataLost, _) => {
             "etcd's revision is lower than that of a verified backup, so etcd probably started \
              with an empty database. You can restore the missing data after --stand-down \
              completes. "
         }
-        (_, MemberState::Quorum { .. }) => {
+        (_, LocalMemberState::Quorum { .. }) => {
             journal.had_quorum = true;
             "The etcd member on this node is healthy. Stopping it may cause the cluster to lose \
              quorum. "
@@ -59,7 +59,7 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
     console.confirm(
         node.name(),
         &format!(
-            "{works}This node's control plane (etcd, API server, controller manager and \
+            "{warning}This node's control plane (etcd, API server, controller manager and \
          scheduler) will be stopped. Workloads on all nodes will keep running. The etcd \
          data will be moved aside, not deleted."
         ),
@@ -74,12 +74,12 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
 
 /// Returns whether an operation was interrupted before it started a new member. Another node may
 /// since have been restored unnoticed, so neither this restore nor the old member may continue.
-fn can_be_abandoned(node: &LocalNode, begun: &Journal) -> bool {
+fn can_be_abandoned(node: &LocalNode, unfinished: &Journal) -> bool {
     let was_started = matches!(
-        node.rollback_action(begun),
-        RollbackAction::GiveUp | RollbackAction::Closed
+        node.rollback_action(unfinished),
+        RollbackAction::Abandon | RollbackAction::Unavailable
     );
-    (begun.operation.is_restore() || begun.is_undone) && !was_started
+    (unfinished.operation.is_restore() || unfinished.is_undone) && !was_started
 }
 
 /// Returns whether the operation's new member has served clients, and so may hold data that is in
@@ -96,8 +96,14 @@ fn has_served(journal: &Journal) -> bool {
 /// that paused operation.
 fn fence_journal_after(node: &LocalNode, served: &Journal) -> Result<Journal> {
     let id = random_restore_id()?;
-    let (parts, now) = (&node.control_plane.parts, Timestamp::now());
-    let journal = Journal::begin(NodeOperation::StandDown, parts, None, id.as_str(), now);
+    let (components, now) = (&node.control_plane.components, Timestamp::now());
+    let journal = Journal::begin(
+        RecoveryOperation::StandDown,
+        components,
+        None,
+        id.as_str(),
+        now,
+    );
     Ok(Journal {
         from_earlier: Some(served.work_dir_name()),
         earlier_waits: true,

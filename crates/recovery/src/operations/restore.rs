@@ -4,12 +4,12 @@
 use crate::console::{Console, ConsoleMessage};
 use crate::diagnosis::PeerState;
 use crate::error::{Result, bail, error_context, problem};
-use crate::inspect::survey::{NodeSurvey, resolve_backup, survey, survey_with};
+use crate::inspect::node_and_peers::{NodeSurvey, resolve_backup, survey, survey_with};
 use crate::inspect::{cluster_identity, recovery_options};
-use crate::journal::{Journal, MultiMemberRestore, NodeOperation, RollForwardTarget};
-use crate::node::LocalNode;
-use crate::operations::member_plan::plan_new_member;
-use crate::operations::resume::{new_journal, run_operation};
+use crate::journal::{Journal, MultiMemberRestoreSettings, RecoveryOperation, RollForwardTarget};
+use crate::local_node::LocalNode;
+use crate::operations::join_and_resume::{new_journal, run_operation};
+use crate::operations::new_member_plan::plan_new_member;
 use crate::preflight::checks::{
     check_backup, check_certificates, check_disk, check_node, check_not_already_member,
     check_peers, check_space_for_member,
@@ -17,9 +17,9 @@ use crate::preflight::checks::{
 use crate::preflight::data_loss;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use platform::control_plane::Component;
-use restore::options::ranking::{
-    OptionVerdict, RecoveryOption, RecoverySource, best_recovery_option,
+use platform::control_plane::ControlPlaneComponent;
+use restore::recovery_options::ranking::{
+    RecoveryOption, RecoveryOptionSource, RecoveryOptionVerdict, best_recovery_option,
 };
 use restore::{
     LATEST, RecoveryOptions, RecoveryTarget, ResolvedRecoveryPoint, RestorePlan, RestoreRefusal,
@@ -38,10 +38,10 @@ pub enum RestoreFrom {
         /// The name of a backup, `latest`, or a path.
         backup: String,
         /// A later point in time. `latest` is then the newest backup before it.
-        moment: Option<RecoveryTarget>,
+        target: Option<RecoveryTarget>,
     },
     /// The member on this node's own disk.
-    ThisDisk,
+    LocalDisk,
     /// The best recovery option.
     Newest,
 }
@@ -50,17 +50,17 @@ pub struct ClusterRestoreOptions {
     pub from: RestoreFrom,
     /// Members that the user has confirmed are fenced or destroyed.
     pub without: Vec<String>,
-    pub together: Option<MultiMemberRestore>,
+    pub together: Option<MultiMemberRestoreSettings>,
     pub skip_hash_check: bool,
     pub allow_corrupt_alarm: bool,
     /// Dry run: only show the plan.
-    pub is_plan: bool,
+    pub dry_run: bool,
 }
 
 struct RestorePlanner<'p> {
     node: LocalNode,
     journal: Journal,
-    is_plan: bool,
+    dry_run: bool,
     console: &'p dyn Console,
 }
 
@@ -82,35 +82,37 @@ pub async fn restore(
         together: options.together,
         skip_hash_check: options.skip_hash_check,
         allow_corrupt_alarm: options.allow_corrupt_alarm,
-        ..new_journal(&node, NodeOperation::Restore)?
+        ..new_journal(&node, RecoveryOperation::Restore)?
     };
-    let planning = RestorePlanner {
+    let planner = RestorePlanner {
         node,
         journal,
-        is_plan: options.is_plan,
+        dry_run: options.dry_run,
         console,
     };
     match options.from {
-        RestoreFrom::Backup { backup, moment } => planning.restore_named(&backup, moment).await,
-        RestoreFrom::ThisDisk => planning.restore_this_disk().await,
-        RestoreFrom::Newest => planning.restore_newest().await,
+        RestoreFrom::Backup { backup, target } => planner.restore_named(&backup, target).await,
+        RestoreFrom::LocalDisk => planner.restore_this_disk().await,
+        RestoreFrom::Newest => planner.restore_newest().await,
     }
 }
 
 impl RestorePlanner<'_> {
-    async fn restore_named(mut self, backup: &str, moment: Option<RecoveryTarget>) -> Result<()> {
-        let found = moment.map(|moment| resolve_point_in_time(&self.node, backup, moment));
-        let found = found.transpose()?;
-        let backup = match &found {
+    async fn restore_named(mut self, backup: &str, target: Option<RecoveryTarget>) -> Result<()> {
+        let resolved = target.map(|target| resolve_point_in_time(&self.node, backup, target));
+        let resolved = resolved.transpose()?;
+        let backup = match &resolved {
             None => resolve_backup(&self.node, backup, self.console)?,
-            Some(found) => found.backup.clone(),
+            Some(resolved) => resolved.backup.clone(),
         };
-        let point = found.as_ref().and_then(|found| found.point.as_ref());
+        let point = resolved
+            .as_ref()
+            .and_then(|resolved| resolved.point.as_ref());
         self.journal.later = point.map(|point| RollForwardTarget {
-            life: point.life,
+            incarnation: point.incarnation,
             revision: point.revision,
         });
-        self.restore_from_backup(&backup, BackupChoice::Named(found.map(Box::new)))
+        self.restore_from_backup(&backup, BackupChoice::Named(resolved.map(Box::new)))
             .await
     }
 
@@ -129,14 +131,21 @@ impl RestorePlanner<'_> {
                 .restore_from_member(&survey, chosen, options.rows(chosen))
                 .await;
         };
-        if let (RecoverySource::BackupAndChangeLog { history, .. }, Some(revision)) =
+        if let (RecoveryOptionSource::BackupAndChangeLog { history, .. }, Some(revision)) =
             (&chosen.source, chosen.revision)
         {
-            let life = *history;
-            self.journal.later = Some(RollForwardTarget { life, revision });
+            let incarnation = *history;
+            self.journal.later = Some(RollForwardTarget {
+                incarnation,
+                revision,
+            });
         }
         let mut rows = options.rows(chosen);
-        if options.all.iter().any(|one| one.source.backup().is_none()) {
+        if options
+            .all
+            .iter()
+            .any(|option| option.source.backup().is_none())
+        {
             let text = "changes that exist only in this node's data directory will not be \
                         restored, but the directory will be kept";
             rows.push(["note".into(), text.into()]);
@@ -155,7 +164,13 @@ impl RestorePlanner<'_> {
         }
         let survey = survey(&self.node).await;
         check_peers(&survey, &self.journal)?;
-        let options = self.find_options(survey.facts.backup.as_ref().map(|one| one.name.as_str()));
+        let options = self.find_options(
+            survey
+                .facts
+                .backup
+                .as_ref()
+                .map(|backup| backup.name.as_str()),
+        );
         let chosen = best_disk_option(&self.node, &options)?;
         let mut rows = options.rows(chosen);
         if let Some(best) =
@@ -170,9 +185,9 @@ impl RestorePlanner<'_> {
 
     fn find_options(&self, latest: Option<&str>) -> RecoveryOptions {
         let (node, console) = (&self.node, self.console);
-        let accepted = recovery_options::source_check_options(node, Some(&self.journal));
+        let checks = recovery_options::source_check_options(node, Some(&self.journal));
         let options =
-            recovery_options::find(node, latest, Some(node.old_data_dirs()), accepted, console);
+            recovery_options::find(node, latest, Some(node.old_data_dirs()), checks, console);
         console.show(ConsoleMessage::Options(&options.all));
         options
     }
@@ -215,7 +230,7 @@ impl RestorePlanner<'_> {
             journal.cluster_id = Some(format!("{:x}", plan.cluster_id));
         }
         let members = plan.facts.membership.as_ref();
-        let survey = survey_with(node, members.map_or(&[], |all| &all.members)).await;
+        let survey = survey_with(node, members.map_or(&[], |membership| &membership.members)).await;
         check_peers(&survey, journal)?;
         if journal.together.is_some() {
             check_not_already_member(node, &survey, plan.cluster_id).await?;
@@ -228,27 +243,27 @@ impl RestorePlanner<'_> {
         }
         check_space_for_member(node, plan.needed_bytes)?;
         let warnings = check_backup(node, &survey, plan.source(), Timestamp::now()).await?;
-        let mut rows = plan_rows(node, &survey, &plan, journal, &warnings, self.is_plan);
+        let mut rows = plan_rows(node, &survey, &plan, journal, &warnings, self.dry_run);
         let at = match choice {
             BackupChoice::Newest(chosen, at) => {
                 rows.splice(1..1, chosen);
                 at
             }
-            BackupChoice::Named(found) => {
+            BackupChoice::Named(resolved) => {
                 let monitor = console.progress();
                 plan.verify_source(&*monitor)?;
                 let notes = point_in_time_caveats(plan.source(), &*monitor)?.into_iter();
                 monitor.finish();
-                let point = found
+                let point = resolved
                     .iter()
-                    .flat_map(|found| found.rows(&TimeZone::system()));
+                    .flat_map(|resolved| resolved.rows(&TimeZone::system()));
                 rows.splice(1..1, point.chain(notes.map(|note| ["note".into(), note])));
-                found.and_then(|found| found.at)
+                resolved.and_then(|resolved| resolved.at)
             }
         };
         console.show(ConsoleMessage::Plan(&rows));
         let disk = &survey.facts.disk;
-        data_loss::show(node, disk, plan.source(), at, self.is_plan, console);
+        data_loss::show(node, disk, plan.source(), at, self.dry_run, console);
         let cluster = match journal.together {
             None => "a new single-member cluster will start from the backup.",
             Some(_) => {
@@ -260,7 +275,7 @@ impl RestorePlanner<'_> {
     }
 
     async fn confirm_and_run(mut self, survey: &NodeSurvey, cluster: &str) -> Result<()> {
-        if self.is_plan {
+        if self.dry_run {
             return Ok(());
         }
         self.console.confirm(
@@ -283,20 +298,21 @@ fn best_disk_option<'o>(
     node: &LocalNode,
     options: &'o RecoveryOptions,
 ) -> Result<&'o RecoveryOption> {
-    let own = || {
+    let from_disk = || {
         options
             .all
             .iter()
-            .filter(|one| one.source.backup().is_none())
+            .filter(|option| option.source.backup().is_none())
     };
-    let usable =
-        own().filter(|one| one.is_valid() || matches!(one.verdict, OptionVerdict::Diverged(_)));
-    if let Some(chosen) = usable.max_by_key(|one| (one.is_valid(), one.rank())) {
+    let usable = from_disk().filter(|option| {
+        option.is_valid() || matches!(option.verdict, RecoveryOptionVerdict::Diverged(_))
+    });
+    if let Some(chosen) = usable.max_by_key(|option| (option.is_valid(), option.rank())) {
         return Ok(chosen);
     }
-    let problem = match own().next_back().map(|one| &one.verdict) {
+    let problem = match from_disk().next_back().map(|option| &option.verdict) {
         None => format!("{} contains no etcd data", node.old_data_dirs().0.display()),
-        Some(OptionVerdict::Rejected(reason)) => reason.to_string(),
+        Some(RecoveryOptionVerdict::Rejected(reason)) => reason.to_string(),
         Some(_) => "a verified backup has newer data".into(),
     };
     match best_recovery_option(&options.all) {
@@ -311,19 +327,19 @@ fn best_disk_option<'o>(
 fn resolve_point_in_time(
     node: &LocalNode,
     backup: &str,
-    moment: RecoveryTarget,
+    target: RecoveryTarget,
 ) -> Result<ResolvedRecoveryPoint> {
     let root = &node.backup_path;
     let named = match backup {
         LATEST => None,
         backup => Some(resolve_snapshot(backup, root)?.path),
     };
-    let can_be_of = |backup: &Path| cluster_identity::may_belong_to_cluster(node, backup);
+    let is_same_cluster = |backup: &Path| cluster_identity::may_belong_to_cluster(node, backup);
     Ok(resolve_recovery_point(
         root,
         named.as_deref(),
-        moment,
-        &can_be_of,
+        target,
+        &is_same_cluster,
     )?)
 }
 
@@ -334,8 +350,8 @@ fn split_brain_warning(survey: &NodeSurvey) -> String {
         .iter()
         .filter(|peer| peer.state == PeerState::Unreachable);
     let silent: Vec<_> = silent.map(|peer| peer.name.as_str()).collect();
-    let all = peers.len() + 1;
-    if silent.len() > all / 2 {
+    let members = peers.len() + 1;
+    if silent.len() > members / 2 {
         format!(
             "Members {} are not responding, but they can form a quorum without this node. If they \
              are still running behind a network partition, this restore will create a second \
@@ -349,7 +365,10 @@ fn split_brain_warning(survey: &NodeSurvey) -> String {
 
 /// Returns a warning for a dedicated etcd node, where nothing waits for `--continue`.
 fn external_api_server_warning(node: &LocalNode) -> &'static str {
-    match node.control_plane.part(Component::KubeApiserver) {
+    match node
+        .control_plane
+        .component(ControlPlaneComponent::KubeApiserver)
+    {
         Some(_) => "",
         None => {
             " This node does not run an API server. API servers on other machines will \
@@ -366,10 +385,10 @@ fn plan_rows(
     plan: &RestorePlan,
     journal: &Journal,
     warnings: &[String],
-    is_plan: bool,
+    dry_run: bool,
 ) -> Vec<[String; 2]> {
     let source = plan.source();
-    let (backup, made) = match (&source.record, source.path.parent()) {
+    let (backup, completed) = match (&source.record, source.path.parent()) {
         (Some(record), Some(dir)) => (
             dir,
             format!(
@@ -382,7 +401,7 @@ fn plan_rows(
     let mut rows = vec![
         ["node".to_string(), node.name().to_string()],
         ["backup".into(), backup.display().to_string()],
-        ["completed at".into(), made],
+        ["completed at".into(), completed],
         [
             "data directory".into(),
             node.data_dir().display().to_string(),
@@ -400,7 +419,7 @@ fn plan_rows(
     ];
     rows.extend(peer_rows(survey, journal));
     if let Some(together) = &journal.together
-        && !is_plan
+        && !dry_run
     {
         let without = (!journal.without.is_empty()).then(|| journal.without.join(","));
         let command = ShellCommand::new("etcd-lifeboat cluster-restore BACKUP-PATH")
@@ -422,11 +441,11 @@ fn plan_rows(
 
 fn old_member_row(node: &LocalNode, journal: &Journal) -> [String; 2] {
     let aside = node.dirs(&journal.work_dir_name()).old_data_dir();
-    let place = match node.old_data_dirs().0.join("member").symlink_metadata() {
+    let location = match node.old_data_dirs().0.join("member").symlink_metadata() {
         Ok(_) => format!("kept in {}", aside.display()),
         Err(_) => "none on this node".into(),
     };
-    ["previous data".into(), place]
+    ["previous data".into(), location]
 }
 
 fn peer_rows(survey: &NodeSurvey, journal: &Journal) -> Vec<[String; 2]> {

@@ -1,23 +1,23 @@
 //! Rolls back an operation. The old member is restarted if no new one has been started; otherwise
 //! the node is fenced.
 
-use super::steps::OperationRunner;
+use super::step_runner::OperationRunner;
 use crate::console::{Console, ConsoleMessage};
-use crate::diagnosis::{MemberState, PeerState, stale_data_warning};
+use crate::diagnosis::{LocalMemberState, PeerState, stale_data_warning};
 use crate::error::{RecoveryError, Result, bail, problem};
+use crate::inspect::node_and_peers::{NodeSurvey, survey};
 use crate::inspect::recovery_options;
-use crate::inspect::survey::{NodeSurvey, survey};
 use crate::journal::rollback_action::RollbackAction;
-use crate::journal::{Journal, NodeOperation, OperationStep, StoppedComponent};
-use crate::node::LocalNode;
-use crate::operations::logbook::log_operation;
-use crate::operations::resume::run_operation;
+use crate::journal::{Journal, OperationStep, RecoveryOperation, StoppedComponent};
+use crate::local_node::LocalNode;
+use crate::operations::join_and_resume::run_operation;
+use crate::operations::logbook_entry::log_operation;
 use crate::preflight::checks::{check_certificates, check_node, check_space_for_replay};
 use etcd_client::MemberClient;
 use jiff::Timestamp;
-use platform::control_plane::{Component, ComponentLauncher};
-use restore::options::ranking::best_recovery_option;
-use restore::{StoppedMember, random_restore_id};
+use platform::control_plane::{ComponentLauncher, ControlPlaneComponent};
+use restore::recovery_options::ranking::best_recovery_option;
+use restore::{StoppedMemberState, random_restore_id};
 use text::escape::counted;
 use text::shell::ShellCommand;
 
@@ -37,8 +37,8 @@ pub async fn roll_back(
         );
     };
     match node.rollback_action(&journal) {
-        RollbackAction::Closed => Err(rollback_refusal(&node, &journal)),
-        RollbackAction::Forget => {
+        RollbackAction::Unavailable => Err(rollback_refusal(&node, &journal)),
+        RollbackAction::Discard => {
             node.lock()?;
             move_back(&node, &journal)?;
             node.journal_file.finish(&journal)?;
@@ -46,9 +46,10 @@ pub async fn roll_back(
                 .print("Rolled back. Nothing had been stopped yet, so this node is unchanged.\n");
             Ok(())
         }
-        RollbackAction::GiveUp => abandon_restore(node, journal, console).await,
-        RollbackAction::StandDown => {
-            if journal.operation == NodeOperation::Join && journal.next >= OperationStep::StartEtcd
+        RollbackAction::Abandon => abandon_restore(node, journal, console).await,
+        RollbackAction::Fence => {
+            if journal.operation == RecoveryOperation::Join
+                && journal.next >= OperationStep::StartEtcd
             {
                 console.confirm(
                     node.name(),
@@ -59,48 +60,52 @@ pub async fn roll_back(
             }
             roll_back_to_fenced(&mut node, &journal, console).await
         }
-        RollbackAction::OldMember => start_old_member(node, journal, not_restored, console).await,
+        RollbackAction::RestartOldMember => {
+            start_old_member(node, journal, not_restored, console).await
+        }
     }
 }
 
 /// Explains why a rollback is not possible and what to do instead.
 fn rollback_refusal(node: &LocalNode, journal: &Journal) -> RecoveryError {
-    let begun = journal.operation.name();
+    let operation = journal.operation.name();
     let dirs = node.dirs(&journal.work_dir_name());
     let old = dirs.old_data_dir();
     let old = old.display();
     match journal.operation {
-        NodeOperation::StandDown if !dirs.is_old_moved_aside() => problem!(
+        RecoveryOperation::StandDown if !dirs.is_old_moved_aside() => problem!(
             "cannot roll back: this node has no previous etcd data, so etcd would start with an \
              empty database; no changes were made.\n{}Either restore a backup, or run the following to rejoin the cluster:\n  \
              etcd-lifeboat cluster-restore --join",
             finish_fence_hint(journal)
         ),
-        NodeOperation::StandDown => problem!(
+        RecoveryOperation::StandDown => problem!(
             "cannot roll back: restarting the old etcd member could cause split brain; no \
              changes were made. A restore or join operation was previously started on this \
              node.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
              --join\nAlternatively, restore a backup, or use --from-this-disk to start a new \
              cluster from the previous data in {old}"
         ),
-        NodeOperation::Join => problem!(
+        RecoveryOperation::Join => problem!(
             "cannot roll back: this node is already a voting member and may be needed for \
              quorum.\nTo finish joining the cluster, run `etcd-lifeboat cluster-restore \
              --continue` (or `--resume` if the previous run was interrupted).\nIf etcd on this \
              node is unhealthy, run `etcd-lifeboat cluster-restore --stand-down`, then retry \
              with --join"
         ),
-        NodeOperation::Restore | NodeOperation::RestoreFromDisk if dirs.is_old_moved_aside() => {
+        RecoveryOperation::Restore | RecoveryOperation::RestoreFromDisk
+            if dirs.is_old_moved_aside() =>
+        {
             problem!(
-                "cannot roll back the {begun}: etcd has already started, and clients may have \
+                "cannot roll back the {operation}: etcd has already started, and clients may have \
              seen the restored data.\nTo discard all changes since the restore and start a \
              new cluster from the previous data in {old}, run:\n  etcd-lifeboat \
              cluster-restore --rollback --force\nTo restore a different backup, fence this \
              node first:\n  etcd-lifeboat cluster-restore --stand-down"
             )
         }
-        NodeOperation::Restore | NodeOperation::RestoreFromDisk => problem!(
-            "cannot roll back the {begun}: etcd has already started, and clients may have \
+        RecoveryOperation::Restore | RecoveryOperation::RestoreFromDisk => problem!(
+            "cannot roll back the {operation}: etcd has already started, and clients may have \
              seen the restored data.\nTo restore a different backup, fence this node \
              first:\n  etcd-lifeboat cluster-restore --stand-down"
         ),
@@ -121,11 +126,11 @@ fn finish_fence_hint(stand_down: &Journal) -> &'static str {
 /// Returns what to do if another node has been restored, which this node may be unable to detect.
 fn restored_elsewhere_hint(journal: &Journal) -> &'static str {
     match (journal.operation, journal.next, journal.is_undone) {
-        (NodeOperation::StandDown, OperationStep::Done, false) => {
+        (RecoveryOperation::StandDown, OperationStep::Done, false) => {
             "join this node to the restored cluster instead:\n  etcd-lifeboat \
              cluster-restore --join"
         }
-        (NodeOperation::StandDown, _, false) => {
+        (RecoveryOperation::StandDown, _, false) => {
             "finish the interrupted --stand-down operation instead:\n  etcd-lifeboat \
              cluster-restore --resume"
         }
@@ -140,7 +145,7 @@ async fn start_old_member(
     not_restored: &[String],
     console: &dyn Console,
 ) -> Result<()> {
-    let is_stand_down = journal.operation == NodeOperation::StandDown;
+    let is_stand_down = journal.operation == RecoveryOperation::StandDown;
     let survey = survey(&node).await;
     let (other, silent) = other_clusters(&survey);
     if let Some(other) = other {
@@ -188,8 +193,8 @@ async fn start_old_member(
     node.lock()?;
     console.report("moving the previous etcd data back into place");
     move_back(&node, &journal)?;
-    if let Some(own) = &journal.waiting {
-        return return_to_paused(&node, &node.journal_file.read_archived(own)?, console);
+    if let Some(work_dir) = &journal.waiting {
+        return return_to_paused(&node, &node.journal_file.read_archived(work_dir)?, console);
     }
     for stopped in &journal.stopped {
         start_component(&node, stopped)?;
@@ -204,8 +209,8 @@ fn start_component(node: &LocalNode, stopped: &StoppedComponent) -> Result<()> {
     // An earlier rollback may have unblocked the unit and exited before starting it.
     let is_unit = matches!(stopped.started_by, ComponentLauncher::Unit(_));
     // An interrupted operation may not have moved this manifest away.
-    if is_unit || !node.parts.can_start(&stopped.started_by) {
-        node.parts.start(&stopped.started_by)?;
+    if is_unit || !node.manager.can_start(&stopped.started_by) {
+        node.manager.start(&stopped.started_by)?;
     }
     Ok(())
 }
@@ -237,22 +242,22 @@ async fn abandon_restore(
     );
     question += &describe_lost_writes(&node, &journal);
     if let Some(earlier) = &journal.from_earlier {
-        let wanted = node.dirs(earlier).old_data_dir();
+        let retained = node.dirs(earlier).old_data_dir();
         question += &format!(
             " The data you were rolling back to is retained in {}.",
-            wanted.display()
+            retained.display()
         );
     }
     console.confirm(node.name(), &question)?;
     node.lock()?;
     // The next restore must start above this one's revision.
     node.journal_file.archive_abandoned(&journal)?;
-    let down = Journal {
+    let fence = Journal {
         began_new_cluster: true,
         ..journal.to_rollback_fence()
     };
-    node.journal_file.write(&down)?;
-    run_operation(&node, down, console).await
+    node.journal_file.write(&fence)?;
+    run_operation(&node, fence, console).await
 }
 
 /// Fails if the restored cluster is serving and the restore can continue. The cluster ID is
@@ -264,19 +269,19 @@ async fn check_does_not_serve(
 ) -> Result<()> {
     let survey = survey(node).await;
     let cluster_id = survey.own_cluster_id.map(|id| format!("{id:x}"));
-    let work = OperationRunner {
+    let runner = OperationRunner {
         node,
         journal: journal.clone(),
         console,
     };
     match survey.facts.member {
-        MemberState::Unknown { problem } => bail!(
+        LocalMemberState::Unknown { problem } => bail!(
             "cannot roll back: the state of etcd on this node is unknown ({problem}); no changes \
              were made.\nIf etcd requires authentication, finish the restore with:\n  \
              etcd-lifeboat cluster-restore --resume --user root"
         ),
-        MemberState::Quorum { .. }
-            if cluster_id == journal.cluster_id && work.recheck_peers().await.is_ok() =>
+        LocalMemberState::Quorum { .. }
+            if cluster_id == journal.cluster_id && runner.recheck_peers().await.is_ok() =>
         {
             bail!(
                 "refusing to roll back: the restore is almost complete, and etcd is running and \
@@ -290,12 +295,12 @@ async fn check_does_not_serve(
 
 /// Describes what is lost with the new member, which may have served for weeks before going down.
 fn describe_lost_writes(node: &LocalNode, journal: &Journal) -> String {
-    let began = journal.revision.unwrap_or_default();
-    match StoppedMember::read(node.data_dir(), node.wal_dir()) {
+    let start = journal.revision.unwrap_or_default();
+    match StoppedMemberState::read(node.data_dir(), node.wal_dir()) {
         Ok(placed) => {
-            let members = placed.facts.membership.map_or(0, |all| all.members.len());
+            let members = placed.facts.membership.map_or(0, |list| list.members.len());
             format!(
-                "The restored cluster started at revision {began} and may have advanced as far \
+                "The restored cluster started at revision {start} and may have advanced as far \
                  as revision {}. It has {}.",
                 placed.revision,
                 counted(members, "member")
@@ -311,11 +316,11 @@ fn describe_lost_writes(node: &LocalNode, journal: &Journal) -> String {
 /// Returns the node to the earlier operation that was paused for the user.
 fn return_to_paused(node: &LocalNode, earlier: &Journal, console: &dyn Console) -> Result<()> {
     for stopped in &earlier.stopped {
-        let is_first = matches!(
+        let starts_first = matches!(
             stopped.component,
-            Component::Etcd | Component::KubeApiserver
+            ControlPlaneComponent::Etcd | ControlPlaneComponent::KubeApiserver
         );
-        if is_first {
+        if starts_first {
             start_component(node, stopped)?;
         }
     }
@@ -336,7 +341,7 @@ pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Resu
         Some(journal)
             if !matches!(
                 node.rollback_action(journal),
-                RollbackAction::GiveUp | RollbackAction::Closed
+                RollbackAction::Abandon | RollbackAction::Unavailable
             ) =>
         {
             bail!(
@@ -345,7 +350,7 @@ pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Resu
                 journal.operation.name()
             )
         }
-        Some(journal) if journal.operation == NodeOperation::StandDown => {
+        Some(journal) if journal.operation == RecoveryOperation::StandDown => {
             return Err(rollback_refusal(&node, journal));
         }
         Some(journal) => journal.clone(),
@@ -389,11 +394,11 @@ pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Resu
     )?;
     node.lock()?;
     let id = random_restore_id()?;
-    let parts = &node.control_plane.parts;
+    let components = &node.control_plane.components;
     let now = Timestamp::now();
     let mut journal = Journal::begin(
-        NodeOperation::RestoreFromDisk,
-        parts,
+        RecoveryOperation::RestoreFromDisk,
+        components,
         None,
         id.as_str(),
         now,
@@ -410,8 +415,8 @@ pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Resu
 
 /// Returns the most recent completed restore on this node.
 fn last_restore(node: &LocalNode) -> Result<Journal> {
-    let ended = node.journal_file.list_archived().into_iter();
-    let served = ended.filter(|journal| !journal.is_undone && journal.revision.is_some());
+    let archived = node.journal_file.list_archived().into_iter();
+    let served = archived.filter(|journal| !journal.is_undone && journal.revision.is_some());
     served
         .max_by_key(|journal| journal.started_at)
         .ok_or_else(|| {
@@ -440,15 +445,15 @@ async fn check_single_member(node: &LocalNode) -> Result<()> {
         );
     }
     let members = match MemberClient::connect(&node.local_connection()).await {
-        Ok(member) => member.members().await.ok().map(|all| all.len()),
+        Ok(member) => member.members().await.ok().map(|list| list.len()),
         Err(_) => None,
     };
     // Read the member in the data directory. The survey describes the one that was moved aside.
-    let placed = StoppedMember::read(node.data_dir(), node.wal_dir()).ok();
+    let placed = StoppedMemberState::read(node.data_dir(), node.wal_dir()).ok();
     let of_disk = placed
         .as_ref()
         .and_then(|placed| placed.facts.membership.as_ref());
-    match members.or(of_disk.map(|all| all.members.len())) {
+    match members.or(of_disk.map(|list| list.members.len())) {
         Some(1) => Ok(()),
         Some(members) => bail!(
             "cannot roll back: the restored cluster now has {members} members; no changes were \
@@ -466,9 +471,9 @@ async fn check_single_member(node: &LocalNode) -> Result<()> {
 
 /// Suggests an alternative for when `--force` cannot be used.
 fn force_alternative(node: &LocalNode) -> &'static str {
-    let begun = node.journal.as_ref();
-    match begun.map(|journal| node.rollback_action(journal)) {
-        Some(RollbackAction::GiveUp) => {
+    let unfinished = node.journal.as_ref();
+    match unfinished.map(|journal| node.rollback_action(journal)) {
+        Some(RollbackAction::Abandon) => {
             "Instead, run `etcd-lifeboat cluster-restore --rollback` without --force to abandon \
              the restore and stop this node's control plane. Then restore a backup, or use \
              --from-this-disk if this node still has its previous data"
@@ -500,18 +505,18 @@ pub(super) async fn roll_back_to_fenced(
         let dirs = node.dirs(&journal.work_dir_name());
         dirs.discard_new(journal.next >= OperationStep::Place)?;
     }
-    let down = journal.to_rollback_fence();
-    node.journal_file.write(&down)?;
-    run_operation(node, down, console).await
+    let fence = journal.to_rollback_fence();
+    node.journal_file.write(&fence)?;
+    run_operation(node, fence, console).await
 }
 
 /// Returns a description of any other running cluster, which forbids restarting the old member, and
 /// the peers whose cluster is unknown.
 fn other_clusters(survey: &NodeSurvey) -> (Option<String>, Vec<String>) {
-    let own = survey.own_cluster_id;
+    let own_id = survey.own_cluster_id;
     // Ignore quorum, because a member may require authentication to report it.
     let mut endpoints = survey.endpoints.iter();
-    let other = endpoints.find(|endpoint| Some(endpoint.cluster_id) != own);
+    let other = endpoints.find(|endpoint| Some(endpoint.cluster_id) != own_id);
     let other = other.map(|endpoint| {
         format!(
             "etcd at {} reports a different cluster ID ({:x}), so the cluster has probably been \
@@ -522,7 +527,7 @@ fn other_clusters(survey: &NodeSurvey) -> (Option<String>, Vec<String>) {
     let silent = survey.facts.peers.iter().filter(|peer| match peer.state {
         // A restored member may be in the middle of restarting.
         PeerState::Unreachable | PeerState::Stopped => true,
-        PeerState::Answers => !survey.endpoints.iter().any(|all| all.name == peer.name),
+        PeerState::Answers => !survey.endpoints.iter().any(|known| known.name == peer.name),
         PeerState::Quorum => false,
     });
     let silent = silent.map(|peer| peer.name.clone()).collect();

@@ -1,22 +1,22 @@
 //! Checks that a restore is safe before anything is changed.
 
-use crate::compatibility::{QuotaFit, check_compatibility, check_quota_fit};
+use crate::backup_compatibility::{QuotaFit, check_compatibility, check_quota_fit};
 use crate::control_plane::processes;
-use crate::diagnosis::{MemberState, PeerFacts, PeerState};
+use crate::diagnosis::{LocalMemberState, PeerState, ProbedPeer};
 use crate::error::{RecoveryError, Result, bail, error_context};
 use crate::inspect::cluster_identity;
-use crate::inspect::survey::NodeSurvey;
+use crate::inspect::node_and_peers::NodeSurvey;
 use crate::journal::Journal;
-use crate::node::LocalNode;
+use crate::local_node::LocalNode;
 use disk::regular_file::{decode_text, read_small};
 use etcd_client::MemberClient;
 use etcd_client::parse_url_host;
-use host::addresses::is_local_endpoint;
-use host::certificates::{CertificateProblem, check_certificate, has_expired};
+use host::certificate_check::{ServerCertificateProblem, check_certificate, has_expired};
+use host::local_address::is_local_endpoint;
 use jiff::Timestamp;
 use platform::control_plane::{ComponentLauncher, ControlPlane};
-use restore::options::ranking::{RecoveryOption, RecoverySource};
-use restore::{RestoreSource, StoppedMember, is_locked};
+use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
+use restore::{RestoreSource, StoppedMemberState, is_locked};
 use std::io;
 use std::path::Path;
 use text::escape::size;
@@ -91,13 +91,13 @@ fn has_own_member(node: &LocalNode) -> bool {
     if is_locked(&data_dir) {
         return node.etcd_processes().is_ok_and(|pids| !pids.is_empty());
     }
-    let Ok(old) = StoppedMember::read(&data_dir, wal_dir.as_deref()) else {
+    let Ok(old) = StoppedMemberState::read(&data_dir, wal_dir.as_deref()) else {
         return false;
     };
     let members = old
         .facts
         .membership
-        .map_or_else(Vec::new, |all| all.members);
+        .map_or_else(Vec::new, |membership| membership.members);
     members.iter().any(|member| {
         let mut urls = member.peer_urls.clone();
         urls.sort();
@@ -148,8 +148,8 @@ pub(crate) fn check_certificates(node: &LocalNode, now: Timestamp) -> Result<Vec
     for (certificate, host) in served {
         match check_certificate(certificate, host, seconds) {
             None => {}
-            Some(CertificateProblem::Refused(problem)) => refusals.push(problem),
-            Some(CertificateProblem::Unknown(problem)) => warnings.push(problem),
+            Some(ServerCertificateProblem::Refused(problem)) => refusals.push(problem),
+            Some(ServerCertificateProblem::Unknown(problem)) => warnings.push(problem),
         }
     }
     if refusals.is_empty() {
@@ -194,7 +194,7 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
 /// Checks that the previous cluster is gone. The journal lists the members that the user has
 /// confirmed are fenced or destroyed.
 pub(crate) fn check_peers(survey: &NodeSurvey, journal: &Journal) -> Result<()> {
-    if let MemberState::Quorum { .. } = survey.facts.member {
+    if let LocalMemberState::Quorum { .. } = survey.facts.member {
         bail!(
             "cannot restore: etcd is running on this node and the cluster has quorum; no \
              changes were made.\nTo revert the cluster to an earlier state:\n  1. Back up the \
@@ -203,7 +203,7 @@ pub(crate) fn check_peers(survey: &NodeSurvey, journal: &Journal) -> Result<()> 
              one.\n  3. Retry the restore."
         );
     }
-    if let MemberState::Unknown { problem } = &survey.facts.member {
+    if let LocalMemberState::Unknown { problem } = &survey.facts.member {
         bail!(
             "cannot determine whether etcd on this node has quorum: {problem}; no changes were \
              made. If etcd requires authentication, pass --user"
@@ -239,11 +239,11 @@ pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Res
             !is_ours && !is_co_restored(survey, journal, peer)
         })
         .collect();
-    let with = |state| {
+    let in_state = |state| {
         let names = peers.iter().filter(move |peer| peer.state == state);
         names.map(|peer| peer.name.as_str()).collect::<Vec<_>>()
     };
-    let quorum = with(PeerState::Quorum);
+    let quorum = in_state(PeerState::Quorum);
     if !quorum.is_empty() {
         bail!(
             "a cluster with quorum is running on {}; no changes were made. To join this node to \
@@ -251,7 +251,7 @@ pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Res
             quorum.join(", ")
         );
     }
-    let answers = with(PeerState::Answers);
+    let answers = in_state(PeerState::Answers);
     if !answers.is_empty() {
         bail!(
             "etcd is still running on {}; no changes were made. To avoid split brain, first \
@@ -267,8 +267,8 @@ pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Res
         .copied()
         .collect();
     if !missing.is_empty() {
-        let all = peers.len() + 1;
-        let quorum = all / 2 + 1;
+        let members = peers.len() + 1;
+        let quorum = members / 2 + 1;
         let danger = if missing.len() >= quorum {
             " These members can form a quorum without this node, so the original cluster \
              may still be running behind a network partition."
@@ -294,9 +294,9 @@ pub(crate) async fn check_not_already_member(
     survey: &NodeSurvey,
     cluster_id: u64,
 ) -> Result<()> {
-    let ended = node.journal_file.list_archived();
+    let archived = node.journal_file.list_archived();
     let id = format!("{cluster_id:x}");
-    let has_begun = ended
+    let has_run = archived
         .iter()
         .any(|journal| !journal.is_undone && journal.cluster_id.as_ref() == Some(&id));
     let mut is_known = false;
@@ -312,7 +312,7 @@ pub(crate) async fn check_not_already_member(
             is_own && !peer.client_urls.is_empty()
         });
     }
-    if has_begun || is_known {
+    if has_run || is_known {
         bail!(
             "cannot restore: this node has already run as a member of the restored cluster \
              ({id}); no changes were made. Restoring it again would discard committed \
@@ -325,7 +325,7 @@ pub(crate) async fn check_not_already_member(
 }
 
 /// Returns whether `peer` is restored together with this member and is not in another cluster.
-fn is_co_restored(survey: &NodeSurvey, journal: &Journal, peer: &PeerFacts) -> bool {
+fn is_co_restored(survey: &NodeSurvey, journal: &Journal, peer: &ProbedPeer) -> bool {
     let is_expected = match peer.state {
         // A member does not report its cluster ID while it waits for the others.
         PeerState::Stopped | PeerState::Answers => true,
@@ -339,7 +339,7 @@ fn is_co_restored(survey: &NodeSurvey, journal: &Journal, peer: &PeerFacts) -> b
 /// Checks the space and the quota for a restore of this node's own member. Returns a warning.
 pub(crate) fn check_disk(node: &LocalNode, option: &RecoveryOption) -> Result<Option<String>> {
     let data_dir = node.old_data_dirs().0;
-    if option.source == RecoverySource::Database {
+    if option.source == RecoveryOptionSource::Database {
         check_space_for_member(node, db_bytes(&data_dir))?;
     } else {
         check_space_for_replay(node, &data_dir)?;
@@ -357,7 +357,7 @@ fn check_quota(node: &LocalNode, db_bytes: u64) -> Result<Option<String>> {
     match check_quota_fit(db_bytes, quota) {
         QuotaFit::Fits => Ok(None),
         QuotaFit::NearlyFull(text) => Ok(Some(text)),
-        QuotaFit::Above(text) => bail!("{RESTORE_REFUSED}{text}"),
+        QuotaFit::Exceeded(text) => bail!("{RESTORE_REFUSED}{text}"),
     }
 }
 
@@ -383,8 +383,8 @@ pub(crate) fn check_space_for_member(node: &LocalNode, member_bytes: u64) -> Res
 fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     // The directory may not exist yet, so use its nearest existing ancestor.
     let mut existing = dir.ancestors().filter(|dir| dir.exists());
-    let place = existing.next().unwrap_or(dir);
-    let space = rustix::fs::statvfs(place)
+    let path = existing.next().unwrap_or(dir);
+    let space = rustix::fs::statvfs(path)
         .map_err(io::Error::from)
         .map_err(error_context("cannot determine free space"))?;
     let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
@@ -408,12 +408,12 @@ pub(crate) async fn check_backup(
     source: &RestoreSource,
     now: Timestamp,
 ) -> Result<Vec<String>> {
-    let misfits = check_compatibility(
+    let issues = check_compatibility(
         &cluster_identity::node_fingerprint(node, &survey.facts.member, survey.old.as_ref()).await,
         &cluster_identity::backup_fingerprint(node, source, true)?,
     );
-    let mut refusals = misfits.refusals;
-    let mut warnings = misfits.warnings;
+    let mut refusals = issues.refusals;
+    let mut warnings = issues.warnings;
     warnings.extend(check_certificates(node, now)?);
     warnings.extend(check_quota(node, source.data_bytes)?);
     if let Some(record) = &source.record

@@ -3,7 +3,7 @@
 use crate::console::{Console, ConsoleMessage};
 use crate::diagnosis::DataDirState;
 use crate::error::Result;
-use crate::node::LocalNode;
+use crate::local_node::LocalNode;
 use crate::preflight::restore_diff::RestoreImpact;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -23,7 +23,7 @@ pub(crate) fn show(
     disk: &DataDirState,
     source: &RestoreSource,
     at: Option<Timestamp>,
-    is_plan: bool,
+    dry_run: bool,
     console: &dyn Console,
 ) {
     let (data_dir, wal_dir) = node.old_data_dirs();
@@ -42,7 +42,7 @@ pub(crate) fn show(
         }
     };
     // Comparing a later point in time means writing a whole database, so only a dry run does it.
-    if source.point.is_some() && !is_plan {
+    if source.point.is_some() && !dry_run {
         console.print(&loss_summary(at, modified_at(&database), None));
         console.report("to see which objects will change, rerun with --dry-run");
         return;
@@ -61,7 +61,7 @@ pub(crate) fn show(
                 &diff_command(&old, wal.as_deref(), source),
             ));
             // A real restore shows the concerns later, when the user can inspect the cluster.
-            if is_plan {
+            if dry_run {
                 console.show(ConsoleMessage::Concerns(&changes.concerns));
             }
         }
@@ -111,7 +111,7 @@ fn loss_summary(
         }
         _ => {}
     }
-    let moment = since.map_or_else(
+    let since_text = since.map_or_else(
         || "this snapshot was taken".into(),
         |since| format_utc_and_local(since, &TimeZone::system()),
     );
@@ -130,7 +130,7 @@ fn loss_summary(
         Some(1) => "1 change".into(),
         Some(count) => format!("{count} changes"),
     };
-    format!("\nYou will lose {count} made since {moment}{time}.\n")
+    format!("\nYou will lose {count} made since {since_text}{time}.\n")
 }
 
 fn top_losses_text(changes: &RestoreImpact, command: &str) -> String {

@@ -4,7 +4,7 @@ use crate::error::Result;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use etcd_file::keyspace::KeyDifferenceKind;
-use kubernetes_objects::{RestoreReview, ReviewConcern, is_user_change, loss_rank};
+use kubernetes_objects::{PostRestoreConcern, PostRestoreReview, is_user_change, loss_rank};
 use restore::{ChangedKey, KeyspaceDiff, display_kind, read_stored_values, write_diff_json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,7 +24,7 @@ pub(crate) struct RestoreImpact {
     /// The most significant lost objects, worst first.
     pub(super) worst: Vec<(KeyDifferenceKind, String)>,
     /// What the user should inspect before the controllers start.
-    pub(crate) concerns: Vec<ReviewConcern>,
+    pub(crate) concerns: Vec<PostRestoreConcern>,
 }
 
 impl RestoreImpact {
@@ -45,12 +45,12 @@ impl RestoreImpact {
             write_diff_json(&difference, &mut file, monitor)?;
             durable_file::sync(&file)?;
         }
-        let mut attention = RestoreReview::default();
+        let mut review = PostRestoreReview::default();
         let mut ranked = BTreeMap::new();
-        let mut see = |key: ChangedKey| {
+        let mut observe = |key: ChangedKey| {
             let record = key.from.as_ref().or(key.to.as_ref());
             if let (Some(object), Some(record)) = (&key.object, record) {
-                attention.observe(key.change, &key.key, object, record.mod_revision);
+                review.observe(key.change, &key.key, object, record.mod_revision);
             }
             // Treat keys that are not Kubernetes objects as user data.
             let rank = match &key.object {
@@ -64,20 +64,20 @@ impl RestoreImpact {
                 }
             }
         };
-        difference.for_each_change(&mut see, monitor)?;
+        difference.for_each_change(&mut observe, monitor)?;
         monitor.finish();
         Ok(RestoreImpact {
             revisions: difference.from.revision - difference.to.revision,
             worst: worst_losses(ranked.into_values().collect(), old, backup),
-            concerns: concerns(&attention, old, backup),
+            concerns: concerns(&review, old, backup),
         })
     }
 }
 
-fn concerns(attention: &RestoreReview, old: &Path, backup: &Path) -> Vec<ReviewConcern> {
+fn concerns(review: &PostRestoreReview, old: &Path, backup: &Path) -> Vec<PostRestoreConcern> {
     let mut values = BTreeMap::new();
     for (path, is_restored) in [(old, false), (backup, true)] {
-        let details = attention.needed_records();
+        let details = review.needed_records();
         let details: Vec<_> = details
             .filter(|detail| detail.is_restored == is_restored)
             .collect();
@@ -86,14 +86,14 @@ fn concerns(attention: &RestoreReview, old: &Path, backup: &Path) -> Vec<ReviewC
         }
         let keys = details
             .iter()
-            .map(|one| (one.key.clone().into_bytes(), one.revision));
-        let mut found = read_stored_values(path, &keys.collect());
+            .map(|needed| (needed.key.clone().into_bytes(), needed.revision));
+        let mut stored = read_stored_values(path, &keys.collect());
         values.extend(details.into_iter().filter_map(|detail| {
-            let value = found.remove(detail.key.as_bytes())?;
+            let value = stored.remove(detail.key.as_bytes())?;
             Some((detail.clone(), value))
         }));
     }
-    attention.concerns(&values)
+    review.concerns(&values)
 }
 
 /// Returns the worst losses among user-made changes. Many objects differ only in their status.
@@ -119,13 +119,13 @@ fn worst_losses(
             read_stored_values(path, &keys)
         }
     });
-    let is_meant = |key: &ChangedKey| {
+    let is_relevant = |key: &ChangedKey| {
         let [from, to] = values
             .each_ref()
             .map(|values| values.get(key.key.as_bytes()).map(Vec::as_slice));
         key.change != KeyDifferenceKind::Differs || is_user_change(from, to)
     };
-    let worst = ranked.into_iter().filter(is_meant).take(MAX_WORST);
+    let worst = ranked.into_iter().filter(is_relevant).take(MAX_WORST);
     worst.map(|key| (key.change, display_name(&key))).collect()
 }
 

@@ -6,27 +6,31 @@ use super::writer::{
 };
 use change_log::key_index::KeyIndex;
 use change_log::{
-    IncarnationId, IngestError, IngestStart, LastRecord, LogPosition, RaftProgress, SegmentOptions,
-    WatchBatch,
+    IncarnationId, IngestError, IngestStart, LastRecordChecksum, LogPosition, RaftProgress,
+    SegmentWriteOptions, WatchBatch,
 };
 
 /// Where the newest segment ends, if there is one. Merging does not change it.
-pub type LogEnd = Option<(IncarnationId, LogPosition)>;
+pub type ChangeLogEnd = Option<(IncarnationId, LogPosition)>;
 
 impl ChangeLogWriter {
-    pub fn end(&self) -> Result<LogEnd, ChangeLogError> {
-        Ok(self.newest()?.map(|(name, _)| (name.life, name.to)))
+    pub fn end(&self) -> Result<ChangeLogEnd, ChangeLogError> {
+        Ok(self.newest()?.map(|(name, _)| (name.incarnation, name.to)))
     }
 
     /// Opens the key index if it is exactly at `start`, because a watch cannot catch up a lagging
     /// one.
     fn key_index_at(&self, start: &IngestStart) -> Option<KeyIndex<'static>> {
-        self.open_key_index(|places| (places.life(), places.up_to()) == (start.life, start.after))
+        self.open_key_index(|key_index| {
+            (key_index.incarnation(), key_index.up_to()) == (start.incarnation, start.after)
+        })
     }
 
     /// Returns where a watch can continue the log and the record that it must replay first, or
     /// `None` if only a snapshot can continue the log.
-    pub fn resume_point(&self) -> Result<Option<(IngestStart, LastRecord)>, ChangeLogError> {
+    pub fn resume_point(
+        &self,
+    ) -> Result<Option<(IngestStart, LastRecordChecksum)>, ChangeLogError> {
         let Some((name, head)) = self.newest()? else {
             return Ok(None);
         };
@@ -39,36 +43,36 @@ impl ChangeLogWriter {
     pub fn append(
         &self,
         batch: WatchBatch,
-        end: LogEnd,
+        end: ChangeLogEnd,
         raft: (i64, RaftProgress),
     ) -> Result<(IngestSummary, IngestStart), ChangeLogError> {
         let start = batch.start();
         let newest = self.newest()?;
-        let is_unchanged = newest.as_ref().map(|(name, _)| (name.life, name.to)) == end;
-        let places = self.key_index_at(&start).filter(|_| is_unchanged);
-        let mut places = places.ok_or(ChangeLogError::NeedsSnapshot)?;
-        let allowance = WriteAllowance::new(self.share.for_new_bytes(&self.log)?);
+        let is_unchanged = newest.as_ref().map(|(name, _)| (name.incarnation, name.to)) == end;
+        let key_index = self.key_index_at(&start).filter(|_| is_unchanged);
+        let mut key_index = key_index.ok_or(ChangeLogError::NeedsSnapshot)?;
+        let allowance = WriteAllowance::new(self.budget.for_new_bytes(&self.log)?);
         let failed = ChangeLogError::io("write a segment in", self.log.dir());
         let (path, mut file) = self.create("watch", &allowance).map_err(failed)?;
-        let writing = SegmentOptions {
-            left_out: &self.excluded_prefixes(newest.as_ref()),
+        let options = SegmentWriteOptions {
+            excluded: &self.excluded_prefixes(newest.as_ref()),
             level: COMPRESSION_LEVEL,
         };
-        let written = batch.write(raft, &mut places, writing, &mut file);
+        let written = batch.write(raft, &mut key_index, options, &mut file);
         let written = written.map_err(|error| self.classify_error(error.into(), &allowance));
         let staged = written.and_then(|head| {
             let name = head.name().ok_or(ChangeLogError::NeedsSnapshot)?;
             let segment = (path.clone(), self.path(&name.to_string()));
             let staged = StagedSegments {
-                files: vec![segment, self.write_key_index(&places)?],
-                taken: IngestSummary::new(newest.as_ref(), &start, head.records),
+                files: vec![segment, self.write_key_index(&key_index)?],
+                summary: IngestSummary::new(newest.as_ref(), &start, head.records),
                 next: None,
             };
             Ok((staged, IngestStart::after_segment(&name, &head)))
         });
         match staged {
             Ok((staged, next)) => Ok((self.publish(staged)?, next)),
-            Err(ChangeLogError::Database(IngestError::Places(_))) => {
+            Err(ChangeLogError::Database(IngestError::KeyIndex(_))) => {
                 self.remove_key_index()?;
                 Err(ChangeLogError::NeedsSnapshot)
             }

@@ -3,11 +3,11 @@
 //! The length of the log depends on the free space over several days. Each write is also limited by
 //! the current free space, so that the log never fills a disk that etcd may share.
 
-use super::directory::ChangeLog;
 use super::error::ChangeLogError;
+use super::segment_files::ChangeLog;
 use crate::directory::FilesystemSpace;
-use change_log::compaction::StoredSegment;
-use change_log::{DailyDiskLimits, budget_for_free_space};
+use change_log::compaction::SegmentFileInfo;
+use change_log::{RollingDiskBudget, budget_for_free_space};
 use disk::durable_file;
 use disk::regular_file::read_small;
 use jiff::Timestamp;
@@ -22,9 +22,9 @@ const MIN_NEW_BYTES: u64 = 64 << 20;
 const FREE_SPACE_DIVISOR: u64 = 2;
 
 pub(super) struct DiskBudget {
-    limits: DailyDiskLimits,
+    limits: RollingDiskBudget,
     /// The limit for all segments, based on the free space at `at`.
-    now_bytes: u64,
+    current_bytes: u64,
     at: Timestamp,
     reserve_bytes: Option<u64>,
 }
@@ -52,13 +52,17 @@ impl DiskBudget {
         reserve_bytes: Option<u64>,
         at: Timestamp,
     ) -> Result<Self, ChangeLogError> {
-        let own_bytes: u64 = log.list_all_segments()?.iter().map(|one| one.bytes).sum();
+        let own_bytes: u64 = log
+            .list_all_segments()?
+            .iter()
+            .map(|segment| segment.bytes)
+            .sum();
         let free = FreeSpace::measure(log, reserve_bytes)?;
-        let known = read_small(&log.dir().join(LIMITS_FILE), MAX_LIMITS_BYTES).ok();
-        let known = known.and_then(|json| serde_json::from_slice(&json).ok());
+        let stored = read_small(&log.dir().join(LIMITS_FILE), MAX_LIMITS_BYTES).ok();
+        let stored = stored.and_then(|json| serde_json::from_slice(&json).ok());
         Ok(DiskBudget {
-            limits: known.unwrap_or_else(|| DailyDiskLimits::new(own_bytes)),
-            now_bytes: budget_for_free_space(free.above_reserve_bytes, own_bytes),
+            limits: stored.unwrap_or_else(|| RollingDiskBudget::new(own_bytes)),
+            current_bytes: budget_for_free_space(free.above_reserve_bytes, own_bytes),
             at,
             reserve_bytes,
         })
@@ -66,7 +70,7 @@ impl DiskBudget {
 
     /// Returns the limit for all segments, based on the free space of recent days.
     pub(super) fn max_bytes(&self) -> u64 {
-        self.limits.max_bytes().max(self.now_bytes)
+        self.limits.max_bytes().max(self.current_bytes)
     }
 
     /// Returns how much a merge may write before its inputs are removed.
@@ -87,9 +91,9 @@ impl DiskBudget {
 
     /// Persists the current free space measurement.
     pub(super) fn save(&self, log: &ChangeLog) {
-        let seen = self.limits.with_sample(self.at, self.now_bytes);
-        if seen != self.limits
-            && let Ok(json) = serde_json::to_vec(&seen)
+        let updated = self.limits.with_sample(self.at, self.current_bytes);
+        if updated != self.limits
+            && let Ok(json) = serde_json::to_vec(&updated)
         {
             // If the disk is full, a later write records it.
             let _ = durable_file::replace(&log.dir().join(LIMITS_FILE), &json);
@@ -109,7 +113,7 @@ pub struct ReclaimedSpace {
 
 impl ChangeLog {
     /// Returns all segments except the newest, which is needed to continue the log.
-    fn removable(&self) -> Result<Vec<StoredSegment>, ChangeLogError> {
+    fn removable(&self) -> Result<Vec<SegmentFileInfo>, ChangeLogError> {
         let mut stored = self.list_segments()?;
         stored.pop();
         Ok(stored)
@@ -117,11 +121,11 @@ impl ChangeLog {
 
     pub fn removable_bytes(&self) -> u64 {
         let removable = self.removable().unwrap_or_default();
-        removable.iter().map(|one| one.bytes).sum()
+        removable.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Removes the oldest segments until `wanted_bytes` are freed.
-    pub fn reclaim_space(&self, wanted_bytes: u64) -> ReclaimedSpace {
+    /// Removes the oldest segments until `target_bytes` are freed.
+    pub fn reclaim_space(&self, target_bytes: u64) -> ReclaimedSpace {
         let mut freed = ReclaimedSpace::default();
         let locked = self.lock().and_then(|lock| Ok((lock, self.removable()?)));
         let (_lock, removable) = match locked {
@@ -131,15 +135,15 @@ impl ChangeLog {
                 return freed;
             }
         };
-        for one in removable {
-            if freed.bytes >= wanted_bytes {
+        for segment in removable {
+            if freed.bytes >= target_bytes {
                 break;
             }
-            let path = self.dir().join(one.name.to_string());
+            let path = self.dir().join(segment.name.to_string());
             match durable_file::remove_file(&path) {
                 Ok(()) => {
-                    freed.bytes = freed.bytes.saturating_add(one.bytes);
-                    freed.since = Some(one.name.until);
+                    freed.bytes = freed.bytes.saturating_add(segment.bytes);
+                    freed.since = Some(segment.name.until);
                 }
                 Err(error) => {
                     let problem = ChangeLogError::io("remove", &path)(error);

@@ -11,9 +11,9 @@ use text::size::mib;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeLogError {
-    #[error("cannot {what} {path}: {source}")]
+    #[error("cannot {operation} {path}: {source}")]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         source: io::Error,
     },
@@ -42,11 +42,11 @@ pub enum ChangeLogError {
          log. Free up space on the backup disk",
         mib(*.max_bytes)
     )]
-    NoRoom { max_bytes: u64 },
+    OverBudget { max_bytes: u64 },
     #[error("stopped")]
     Stopped,
     #[error(transparent)]
-    DiskHangs(#[from] DiskHangError),
+    DiskHang(#[from] DiskHangError),
     #[error("member {0:x} is a learner and cannot serve watches")]
     Learner(u64),
     #[error(transparent)]
@@ -83,7 +83,7 @@ impl ChangeLogError {
     #[must_use]
     pub fn is_persistent(&self) -> bool {
         match self {
-            ChangeLogError::NoRoom { .. } => true,
+            ChangeLogError::OverBudget { .. } => true,
             ChangeLogError::Snapshot { is_too_slow, .. } => *is_too_slow,
             ChangeLogError::Database(error) => error.is_corruption(),
             _ => false,
@@ -97,7 +97,7 @@ impl ChangeLogError {
         matches!(
             self,
             ChangeLogError::NoQuorum
-                | ChangeLogError::Watch(WatchError::Member(MemberError::NoAnswer { .. }))
+                | ChangeLogError::Watch(WatchError::Member(MemberError::Timeout { .. }))
         )
     }
 
@@ -112,8 +112,12 @@ impl ChangeLogError {
         ChangeLogError::Segment { name, source }
     }
 
-    pub fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+    pub fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
-        move |source| ChangeLogError::Io { what, path, source }
+        move |source| ChangeLogError::Io {
+            operation,
+            path,
+            source,
+        }
     }
 }

@@ -9,13 +9,13 @@ use text::size::mib;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeLogEvent {
     /// An unreadable segment was quarantined.
-    SetAside { segment: String, problem: String },
+    Quarantined { segment: String, problem: String },
     /// A quarantined segment is readable again.
     Readable { segment: String },
     /// A quarantined segment was still unreadable, and was deleted.
     Lost { segment: String, problem: String },
     /// Changes were removed early to stay within the disk budget.
-    Shortened {
+    Truncated {
         /// The new start of the log.
         since: Timestamp,
         max_bytes: u64,
@@ -27,7 +27,7 @@ pub enum ChangeLogEvent {
 impl fmt::Display for ChangeLogEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ChangeLogEvent::SetAside { segment, problem } => write!(
+            ChangeLogEvent::Quarantined { segment, problem } => write!(
                 f,
                 "skipping change log segment {segment}: {problem}. Its changes may be \
                  unavailable for point-in-time recovery. The segment will be read again in 1h. \
@@ -43,7 +43,7 @@ impl fmt::Display for ChangeLogEvent {
                  Point-in-time recovery may no longer be possible for the period it covered. \
                  Check the backup disk"
             ),
-            ChangeLogEvent::Shortened { since, max_bytes } => write!(
+            ChangeLogEvent::Truncated { since, max_bytes } => write!(
                 f,
                 "removed change log entries older than {since} to stay within the {} size limit. \
                  The point-in-time recovery window is now shorter. To retain seven days of \

@@ -3,11 +3,11 @@
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
 use super::writer::{ChangeLogWriter, WriteAllowance};
-use crate::change_log::corruption::StuckSegments;
+use crate::change_log::quarantine::StuckSegments;
 use change_log::compaction::{
-    SegmentMerge, StoredSegment, count_expired, next_merge, split_off_replaced,
+    SegmentFileInfo, SegmentMergePlan, count_expired, next_merge, split_off_replaced,
 };
-use change_log::{IndexedSegmentError, MergeError, merge};
+use change_log::{MergeError, MultiSegmentError, merge};
 use jiff::SignedDuration;
 use std::io;
 
@@ -46,8 +46,8 @@ impl ChangeLogWriter {
         self.recheck_quarantined(stuck)?;
         let (mut stored, replaced) = split_off_replaced(self.log.list_all_segments()?);
         self.remove_segments(&replaced, stuck);
-        stored.retain(|one| !stuck.names.contains(&one.name));
-        let max_bytes = self.share.max_bytes();
+        stored.retain(|segment| !stuck.names.contains(&segment.name));
+        let max_bytes = self.budget.max_bytes();
         let old = count_expired(&stored, max_bytes, MAX_AGE);
         let is_early = old > count_expired(&stored, u64::MAX, MAX_AGE);
         let (old, kept) = stored.split_at(old);
@@ -55,35 +55,40 @@ impl ChangeLogWriter {
         if let Some(first) = kept.first().filter(|_| is_early) {
             let since = first.name.since;
             self.log
-                .report(ChangeLogEvent::Shortened { since, max_bytes });
+                .report(ChangeLogEvent::Truncated { since, max_bytes });
         }
-        let Some(SegmentMerge { segments, thins }) =
-            next_merge(kept, max_bytes / MERGED_SIZE_DIVISOR)
+        let Some(SegmentMergePlan {
+            segments,
+            is_thinning,
+        }) = next_merge(kept, max_bytes / MERGED_SIZE_DIVISOR)
         else {
             return Ok(false);
         };
         let merged = kept.get(segments).unwrap_or_default();
-        let merged_bytes: u64 = merged.iter().map(|one| one.bytes).sum();
-        let room_bytes = self.share.for_merge_bytes(&self.log)?;
-        if merged_bytes > room_bytes {
+        let merged_bytes: u64 = merged.iter().map(|segment| segment.bytes).sum();
+        let spare_bytes = self.budget.for_merge_bytes(&self.log)?;
+        if merged_bytes > spare_bytes {
             // Merges can wait until there is space again.
             return Ok(false);
         }
-        if let Err(IndexedSegmentError { index, error }) =
-            self.merge(merged, thins, room_bytes, stuck)?
-            && let Some(one) = merged.get(index)
-            && let Err(problem) = self.quarantine(&one.name, error)
+        if let Err(MultiSegmentError { index, error }) =
+            self.merge(merged, is_thinning, spare_bytes, stuck)?
+            && let Some(segment) = merged.get(index)
+            && let Err(problem) = self.quarantine(&segment.name, error)
         {
-            stuck.add(one.name, problem);
+            stuck.add(segment.name, problem);
         }
         Ok(true)
     }
 
-    fn remove_segments(&self, segments: &[StoredSegment], stuck: &mut StuckSegments) {
-        let known = stuck.names.clone();
-        for one in segments.iter().filter(|one| !known.contains(&one.name)) {
-            if let Err(problem) = self.remove(&self.path(&one.name.to_string())) {
-                stuck.add(one.name, problem);
+    fn remove_segments(&self, segments: &[SegmentFileInfo], stuck: &mut StuckSegments) {
+        let skipped = stuck.names.clone();
+        for segment in segments
+            .iter()
+            .filter(|segment| !skipped.contains(&segment.name))
+        {
+            if let Err(problem) = self.remove(&self.path(&segment.name.to_string())) {
+                stuck.add(segment.name, problem);
             }
         }
     }
@@ -91,28 +96,28 @@ impl ChangeLogWriter {
     /// Merges segments into one. The inner error identifies an unreadable segment.
     fn merge(
         &self,
-        stored: &[StoredSegment],
-        thins: bool,
-        room_bytes: u64,
+        stored: &[SegmentFileInfo],
+        is_thinning: bool,
+        spare_bytes: u64,
         stuck: &mut StuckSegments,
-    ) -> Result<Result<(), IndexedSegmentError>, ChangeLogError> {
+    ) -> Result<Result<(), MultiSegmentError>, ChangeLogError> {
         let mut segments = Vec::new();
-        for (index, one) in stored.iter().enumerate() {
-            match self.log.segment(&one.name) {
+        for (index, input) in stored.iter().enumerate() {
+            match self.log.segment(&input.name) {
                 Ok(segment) => segments.push(segment),
                 Err(ChangeLogError::Segment { source: error, .. }) => {
-                    return Ok(Err(IndexedSegmentError { index, error }));
+                    return Ok(Err(MultiSegmentError { index, error }));
                 }
                 Err(error) => return Err(error),
             }
         }
-        let allowance = WriteAllowance::new(room_bytes);
+        let allowance = WriteAllowance::new(spare_bytes);
         let failed = || ChangeLogError::io("write a segment in", self.log.dir());
         let (path, mut file) = self.create("merged", &allowance).map_err(failed())?;
-        let of_no_use = EPHEMERAL_PREFIXES.iter().copied().filter(|_| thins);
-        let unwanted = self.log.left_out.iter().flatten().map(String::as_str);
-        let left_out: Vec<_> = of_no_use.chain(unwanted).collect();
-        let head = match merge(&segments, &left_out, MERGE_COMPRESSION_LEVEL, &mut file) {
+        let ephemeral = EPHEMERAL_PREFIXES.iter().copied().filter(|_| is_thinning);
+        let configured = self.log.excluded.iter().flatten().map(String::as_str);
+        let excluded: Vec<_> = ephemeral.chain(configured).collect();
+        let head = match merge(&segments, &excluded, MERGE_COMPRESSION_LEVEL, &mut file) {
             Ok(head) => head,
             Err(error) => {
                 let _ = self.remove(&path);
@@ -129,7 +134,7 @@ impl ChangeLogWriter {
             self.persist(&path, &name.to_string()).map_err(failed())?;
             let replaced: Vec<_> = stored
                 .iter()
-                .filter(|one| one.name != name)
+                .filter(|input| input.name != name)
                 .copied()
                 .collect();
             self.remove_segments(&replaced, stuck);

@@ -1,28 +1,28 @@
 //! Stores a repository's change log on disk. A change log failure never fails a backup.
 //!
-//! - `directory`: lists segments; [`ChangeLog::history`] reads them.
+//! - `segment_files`: lists segments; [`ChangeLog::history`] reads them.
 //! - `writer`, `append`: write segments from a snapshot or a watch.
-//! - `ingest`: feeds backups into the log.
+//! - `backup_ingest`: feeds backups into the log.
 //! - `maintenance`, `disk_budget`: merge, thin and remove segments within a size limit.
-//! - `corruption`: quarantines unreadable segments.
+//! - `quarantine`: quarantines unreadable segments.
 //! - `sync_request`: lets a command ask the server for the newest changes.
 //! - `events`: notifications for the user.
 
 pub mod append;
-mod corruption;
-mod directory;
+mod backup_ingest;
 mod disk_budget;
 mod error;
 mod events;
-mod ingest;
 pub mod maintenance;
+mod quarantine;
+mod segment_files;
 mod sync_request;
 pub mod writer;
 
-pub use directory::{ChangeLog, ChangeLogCoverage};
+pub use backup_ingest::{ingest_backup, run_maintenance, taken_at};
 pub use error::ChangeLogError;
 pub use events::ChangeLogEvent;
-pub use ingest::{ingest_backup, run_maintenance, taken_at};
+pub use segment_files::{ChangeLog, ChangeLogCoverage};
 
-pub use sync_request::{SYNC_TIMEOUT, SyncOutcome, SyncRequests};
-pub use writer::{ChangeLogWriter, IngestSummary, SnapshotOrigin, StagedSegments};
+pub use sync_request::{ChangeLogSyncOutcome, ChangeLogSyncRequests, SYNC_TIMEOUT};
+pub use writer::{ChangeLogWriter, IngestSummary, SnapshotClusterAndTime, StagedSegments};

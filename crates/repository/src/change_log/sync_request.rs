@@ -5,7 +5,7 @@
 //! The server removes the file when the log is up to date, or writes the error into it. Nothing
 //! else may remove the file of a waiting command, which would mistake that for success.
 
-use super::directory::ChangeLog;
+use super::segment_files::ChangeLog;
 use crate::directory::{Repository, RepositoryError, ServerLock, lock_file};
 use disk::durable_file;
 use std::io;
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// The outcome of a sync request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SyncOutcome {
+pub enum ChangeLogSyncOutcome {
     /// The log has every change that etcd had at the time of the request.
     Known,
     /// No server maintains a log here.
@@ -30,7 +30,7 @@ pub enum SyncOutcome {
 
 /// Pending sync requests.
 #[derive(Debug, Default)]
-pub struct SyncRequests(Vec<PathBuf>);
+pub struct ChangeLogSyncRequests(Vec<PathBuf>);
 
 impl ChangeLog {
     /// Removes answers that no command is waiting for anymore.
@@ -43,9 +43,9 @@ impl ChangeLog {
     }
 
     #[must_use]
-    pub fn pending_sync_requests(&self) -> SyncRequests {
+    pub fn pending_sync_requests(&self) -> ChangeLogSyncRequests {
         let unanswered = self.request_files().filter(|(_, bytes)| *bytes == 0);
-        SyncRequests(unanswered.map(|(path, _)| path).collect())
+        ChangeLogSyncRequests(unanswered.map(|(path, _)| path).collect())
     }
 
     /// Returns the path and size of each request file.
@@ -53,58 +53,61 @@ impl ChangeLog {
         let entries = std::fs::read_dir(self.dir()).into_iter().flatten();
         entries.flatten().filter_map(|entry| {
             let name = entry.file_name();
-            let is_wish = name
+            let is_request = name
                 .as_encoded_bytes()
                 .starts_with(REQUEST_PREFIX.as_bytes());
-            let metadata = is_wish.then(|| entry.metadata().ok())??;
+            let metadata = is_request.then(|| entry.metadata().ok())??;
             Some((entry.path(), metadata.len()))
         })
     }
 
     /// Asks the server to bring the log up to date, and waits for its answer.
     #[must_use]
-    pub fn request_sync(&self, repository: &Repository, within: Duration) -> SyncOutcome {
-        let unknown = |error: &dyn std::error::Error| SyncOutcome::Unknown(error.to_string());
+    pub fn request_sync(&self, repository: &Repository, timeout: Duration) -> ChangeLogSyncOutcome {
+        let unknown =
+            |error: &dyn std::error::Error| ChangeLogSyncOutcome::Unknown(error.to_string());
         match ServerLock::is_held(repository.root()) {
             Ok(true) => {}
-            Ok(false) => return SyncOutcome::NoServer,
+            Ok(false) => return ChangeLogSyncOutcome::NoServer,
             Err(error) => return unknown(&error),
         }
         let id = match disk::random::random_bytes() {
             Ok(bytes) => text::hex::hex(&bytes),
             Err(error) => return unknown(&error),
         };
-        let wish = self.dir().join(format!("{REQUEST_PREFIX}{id}"));
-        let _lock = match lock_file::lock(&wish) {
+        let path = self.dir().join(format!("{REQUEST_PREFIX}{id}"));
+        let _lock = match lock_file::lock(&path) {
             Ok(lock) => lock,
             // The first backup creates the log.
             Err(RepositoryError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                return SyncOutcome::NoServer;
+                return ChangeLogSyncOutcome::NoServer;
             }
             Err(error) => return unknown(&error),
         };
-        let asked = Instant::now();
+        let start = Instant::now();
         let answer = loop {
-            match std::fs::read_to_string(&wish) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return SyncOutcome::Known,
+            match std::fs::read_to_string(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    return ChangeLogSyncOutcome::Known;
+                }
                 Err(error) => break error.to_string(),
                 Ok(problem) if problem == "\0" => break "the backup disk is not writable".into(),
                 Ok(problem) if !problem.is_empty() => break problem,
-                Ok(_) if asked.elapsed() >= within => {
+                Ok(_) if start.elapsed() >= timeout => {
                     break format!(
                         "the backup server did not respond within {}s",
-                        within.as_secs()
+                        timeout.as_secs()
                     );
                 }
                 Ok(_) => std::thread::sleep(POLL_INTERVAL),
             }
         };
-        let _ = durable_file::remove_file(&wish);
-        SyncOutcome::Unknown(answer)
+        let _ = durable_file::remove_file(&path);
+        ChangeLogSyncOutcome::Unknown(answer)
     }
 }
 
-impl SyncRequests {
+impl ChangeLogSyncRequests {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -112,13 +115,13 @@ impl SyncRequests {
 
     /// Reports that the log is up to date, or the problem that prevents it.
     pub fn answer(&self, problem: Option<&str>) {
-        for wish in &self.0 {
+        for path in &self.0 {
             let Some(problem) = problem else {
-                let _ = durable_file::remove_file(wish);
+                let _ = durable_file::remove_file(path);
                 continue;
             };
             // The command may have given up already.
-            let file = wish.exists().then(|| durable_file::open_to_append(wish));
+            let file = path.exists().then(|| durable_file::open_to_append(path));
             if let Some(Ok(mut file)) = file
                 && durable_file::append(&mut file, problem.as_bytes()).is_err()
             {

@@ -1,12 +1,12 @@
 //! Writes new segments.
 
-use super::directory::{ChangeLog, KEY_INDEX_FILE, RECENT_KEY_INDEX_FILE};
 use super::error::ChangeLogError;
+use super::segment_files::{ChangeLog, KEY_INDEX_FILE, RECENT_KEY_INDEX_FILE};
 use crate::change_log::disk_budget::DiskBudget;
 use change_log::key_index::{KeyIndex, KeyIndexError, KeyIndexTable};
 use change_log::{
     IncarnationId, IngestError, IngestStart, LogPosition, Segment, SegmentHeader, SegmentName,
-    SegmentOptions, SourceDatabase, build_key_index,
+    SegmentWriteOptions, SourceDatabase, build_key_index,
 };
 use disk::durable_file;
 use disk::durable_file::SYNC_INTERVAL_BYTES;
@@ -29,7 +29,7 @@ pub(super) const COMPRESSION_LEVEL: i32 = 3;
 pub struct ChangeLogWriter {
     pub(super) log: ChangeLog,
     pub(super) monitor: SharedMonitor,
-    pub(super) share: DiskBudget,
+    pub(super) budget: DiskBudget,
     /// When the lock was acquired.
     pub(super) now: Timestamp,
     _lock: File,
@@ -37,7 +37,7 @@ pub struct ChangeLogWriter {
 
 /// The cluster and time that a snapshot comes from.
 #[derive(Debug, Clone, Copy)]
-pub struct SnapshotOrigin {
+pub struct SnapshotClusterAndTime {
     pub cluster_id: u64,
     pub at: Timestamp,
 }
@@ -47,7 +47,7 @@ pub struct SnapshotOrigin {
 #[derive(Debug)]
 pub struct StagedSegments {
     pub(super) files: Vec<(PathBuf, PathBuf)>,
-    pub(super) taken: IngestSummary,
+    pub(super) summary: IngestSummary,
     /// The snapshot's revision, and where the log continues after it. `None` if the log is ahead of
     /// it.
     pub next: Option<(i64, IngestStart)>,
@@ -66,7 +66,7 @@ pub struct IngestSummary {
     /// The revisions between which changes are missing.
     pub gap: Option<(i64, i64)>,
     /// Whether the changes start a new incarnation.
-    pub is_new_life: bool,
+    pub is_new_incarnation: bool,
 }
 
 impl IngestSummary {
@@ -77,18 +77,19 @@ impl IngestSummary {
         records: u64,
     ) -> Self {
         let newest = newest.map(|(name, _)| name);
-        let gap = newest.filter(|name| name.life == start.life && name.to < start.after);
+        let gap =
+            newest.filter(|name| name.incarnation == start.incarnation && name.to < start.after);
         IngestSummary {
             records,
             gap: gap.map(|name| (name.to.main(), start.after.main())),
-            is_new_life: newest.is_some_and(|name| name.life != start.life),
+            is_new_incarnation: newest.is_some_and(|name| name.incarnation != start.incarnation),
         }
     }
 
     pub fn add(&mut self, later: &IngestSummary) {
         self.records += later.records;
         self.gap = self.gap.or(later.gap);
-        self.is_new_life |= later.is_new_life;
+        self.is_new_incarnation |= later.is_new_incarnation;
     }
 }
 
@@ -156,7 +157,7 @@ impl ChangeLog {
         let writer = ChangeLogWriter {
             log: self.clone(),
             monitor,
-            share: DiskBudget::load(self, reserve_bytes, now)?,
+            budget: DiskBudget::load(self, reserve_bytes, now)?,
             now,
             _lock: lock,
         };
@@ -212,9 +213,9 @@ impl ChangeLogWriter {
     /// Returns the newest readable segment. The database may still have the changes of skipped
     /// ones.
     pub(super) fn newest(&self) -> Result<Option<(SegmentName, SegmentHeader)>, ChangeLogError> {
-        for one in self.log.list_segments()?.into_iter().rev() {
-            if let Some(segment) = self.open(&one.name)? {
-                return Ok(Some((one.name, segment.head().clone())));
+        for entry in self.log.list_segments()?.into_iter().rev() {
+            if let Some(segment) = self.open(&entry.name)? {
+                return Ok(Some((entry.name, segment.head().clone())));
             }
         }
         Ok(None)
@@ -237,10 +238,10 @@ impl ChangeLogWriter {
     fn rebuild_key_index(
         &self,
         database: &SourceDatabase<'_>,
-        life: IncarnationId,
+        incarnation: IncarnationId,
         up_to: LogPosition,
     ) -> Result<KeyIndex<'static>, ChangeLogError> {
-        let allowance = WriteAllowance::new(self.share.for_key_index_bytes(&self.log)?);
+        let allowance = WriteAllowance::new(self.budget.for_key_index_bytes(&self.log)?);
         let failed = || ChangeLogError::io("write", &self.path(KEY_INDEX_FILE));
         let (path, file) = self.create(KEY_INDEX_FILE, &allowance).map_err(failed())?;
         let mut file = BufWriter::with_capacity(1 << 16, file);
@@ -248,7 +249,7 @@ impl ChangeLogWriter {
         let scratch = move || scratch_file::create_with_fallback_dir(&dir);
         let built = build_key_index(
             database,
-            life,
+            incarnation,
             up_to,
             random_hash_key(),
             &scratch,
@@ -257,7 +258,7 @@ impl ChangeLogWriter {
         );
         // No existing index is read during a rebuild, so key index errors are I/O errors.
         let built = built.map_err(|error| match error {
-            IngestError::Places(KeyIndexError::Read(error) | KeyIndexError::Write(error)) => {
+            IngestError::KeyIndex(KeyIndexError::Read(error) | KeyIndexError::Write(error)) => {
                 failed()(error)
             }
             error => error.into(),
@@ -266,10 +267,10 @@ impl ChangeLogWriter {
         written.map_err(|error| self.classify_error(error, &allowance))?;
         self.persist(&path, KEY_INDEX_FILE).map_err(failed())?;
         self.remove(&self.path(RECENT_KEY_INDEX_FILE))?;
-        let places = self
+        let key_index = self
             .table(KEY_INDEX_FILE)
             .and_then(|all| KeyIndex::open(all, None));
-        Ok(places.map_err(IngestError::from)?)
+        Ok(key_index.map_err(IngestError::from)?)
     }
 
     /// Durably renames a temporary file to `name`.
@@ -284,12 +285,12 @@ impl ChangeLogWriter {
     pub fn stage(
         &self,
         database: &dyn ReadAt,
-        reading: &SnapshotOrigin,
+        origin: &SnapshotClusterAndTime,
     ) -> Result<StagedSegments, ChangeLogError> {
-        match self.stage_once(database, reading) {
-            Err(ChangeLogError::Database(IngestError::Places(_))) => {
+        match self.stage_once(database, origin) {
+            Err(ChangeLogError::Database(IngestError::KeyIndex(_))) => {
                 self.remove_key_index()?;
-                self.stage_once(database, reading)
+                self.stage_once(database, origin)
             }
             staged => staged,
         }
@@ -307,32 +308,32 @@ impl ChangeLogWriter {
         &self,
         newest: Option<&(SegmentName, SegmentHeader)>,
     ) -> Vec<String> {
-        let as_before = newest.map(|(_, head)| &head.left_out);
-        let left_out = self.log.left_out.as_ref().or(as_before);
-        left_out.cloned().unwrap_or_default()
+        let previous = newest.map(|(_, head)| &head.left_out);
+        let prefixes = self.log.excluded.as_ref().or(previous);
+        prefixes.cloned().unwrap_or_default()
     }
 
     fn stage_once(
         &self,
         database: &dyn ReadAt,
-        reading: &SnapshotOrigin,
+        origin: &SnapshotClusterAndTime,
     ) -> Result<StagedSegments, ChangeLogError> {
         let newest = self.newest()?;
         let database = SourceDatabase::open(database)?;
-        if self.already_covers(&database, reading, newest.as_ref())? {
+        if self.already_covers(&database, origin, newest.as_ref())? {
             return Ok(StagedSegments {
                 files: Vec::new(),
-                taken: IngestSummary::default(),
+                summary: IngestSummary::default(),
                 next: None,
             });
         }
-        let start = IngestStart::for_database(&database, reading.cluster_id, newest.as_ref())?;
-        let mut places = match self.open_key_index(|places| start.can_use_index(places)) {
-            Some(places) => places,
-            None => self.rebuild_key_index(&database, start.life, start.after)?,
+        let start = IngestStart::for_database(&database, origin.cluster_id, newest.as_ref())?;
+        let mut key_index = match self.open_key_index(|key_index| start.can_use_index(key_index)) {
+            Some(key_index) => key_index,
+            None => self.rebuild_key_index(&database, start.incarnation, start.after)?,
         };
-        let stored_up_to = places.up_to();
-        let allowance = WriteAllowance::new(self.share.for_new_bytes(&self.log)?);
+        let stored_up_to = key_index.up_to();
+        let allowance = WriteAllowance::new(self.budget.for_new_bytes(&self.log)?);
         let mut new = Vec::new();
         let mut create = || {
             let (path, file) = self.create(&new.len().to_string(), &allowance)?;
@@ -340,10 +341,10 @@ impl ChangeLogWriter {
             Ok(file)
         };
         let heads = start.ingest(
-            (&database, reading.at),
-            &mut places,
-            SegmentOptions {
-                left_out: &self.excluded_prefixes(newest.as_ref()),
+            (&database, origin.at),
+            &mut key_index,
+            SegmentWriteOptions {
+                excluded: &self.excluded_prefixes(newest.as_ref()),
                 level: COMPRESSION_LEVEL,
             },
             &|| scratch_file::create_with_fallback_dir(self.log.dir()),
@@ -353,16 +354,16 @@ impl ChangeLogWriter {
         let heads = heads.map_err(|error| self.classify_error(error.into(), &allowance));
         let heads = heads.inspect_err(|_| self.discard(&new))?;
         let revision = database.revision()?;
-        let (taken, next) = match heads.last().and_then(|head| Some((head.name()?, head))) {
+        let (summary, next) = match heads.last().and_then(|head| Some((head.name()?, head))) {
             Some((name, head)) => {
                 let records = heads.iter().map(|head| head.records).sum();
-                let taken = IngestSummary::new(newest.as_ref(), &start, records);
-                (taken, IngestStart::after_segment(&name, head))
+                let summary = IngestSummary::new(newest.as_ref(), &start, records);
+                (summary, IngestStart::after_segment(&name, head))
             }
             // A gap or a new cluster is reported with the next change.
             None => (
                 IngestSummary::default(),
-                start.unchanged_at(revision, reading.at),
+                start.unchanged_at(revision, origin.at),
             ),
         };
         let mut files: Vec<_> = heads
@@ -371,11 +372,15 @@ impl ChangeLogWriter {
             .zip(new)
             .map(|(name, path)| (path, self.path(&name.to_string())))
             .collect();
-        if places.up_to() != stored_up_to {
-            files.push(self.write_key_index(&places)?);
+        if key_index.up_to() != stored_up_to {
+            files.push(self.write_key_index(&key_index)?);
         }
         let next = Some((revision, next));
-        Ok(StagedSegments { files, taken, next })
+        Ok(StagedSegments {
+            files,
+            summary,
+            next,
+        })
     }
 
     /// Returns whether the log already covers this database, as when it advanced while the backup
@@ -383,36 +388,36 @@ impl ChangeLogWriter {
     fn already_covers(
         &self,
         database: &SourceDatabase<'_>,
-        reading: &SnapshotOrigin,
+        origin: &SnapshotClusterAndTime,
         newest: Option<&(SegmentName, SegmentHeader)>,
     ) -> Result<bool, ChangeLogError> {
         let revision = database.revision()?;
         let Some((newest, _)) = newest.filter(|(newest, _)| {
-            newest.life.cluster_id == reading.cluster_id && revision < newest.to.main()
+            newest.incarnation.cluster_id == origin.cluster_id && revision < newest.to.main()
         }) else {
             return Ok(false);
         };
         let stored = self.log.list_segments()?;
-        let of_life: Vec<_> = stored
+        let in_incarnation: Vec<_> = stored
             .iter()
-            .filter(|one| one.name.life == newest.life)
+            .filter(|entry| entry.name.incarnation == newest.incarnation)
             .collect();
-        let Some(index) = of_life
+        let Some(index) = in_incarnation
             .iter()
-            .position(|one| one.name.to.main() >= revision)
+            .position(|entry| entry.name.to.main() >= revision)
         else {
             return Ok(false);
         };
-        let all_of_it = LogPosition::end_of(revision);
-        let found = of_life.get(index);
-        if found.is_some_and(|one| one.name.after >= all_of_it) {
+        let end = LogPosition::end_of(revision);
+        let covering = in_incarnation.get(index);
+        if covering.is_some_and(|entry| entry.name.after >= end) {
             // There is nothing to compare. In a gap, newer databases will show whether the log
             // continues. Before the log's start, the database is from another incarnation only if
             // it is newer than the log; otherwise it predates the removal of the oldest changes.
-            return Ok(index > 0 || reading.at < newest.until);
+            return Ok(index > 0 || origin.at < newest.until);
         }
-        let segment = |index: usize| match of_life.get(index) {
-            Some(one) => self.open(&one.name),
+        let segment = |index: usize| match in_incarnation.get(index) {
+            Some(entry) => self.open(&entry.name),
             None => Ok(None),
         };
         let before = index.checked_sub(1).map(segment).transpose()?.flatten();
@@ -423,7 +428,9 @@ impl ChangeLogWriter {
         };
         match database.is_earlier_state(before, &segment) {
             Err(IngestError::Segment(problem)) => {
-                let name = of_life.get(index).map_or(newest, |one| &one.name);
+                let name = in_incarnation
+                    .get(index)
+                    .map_or(newest, |entry| &entry.name);
                 self.quarantine(name, problem).map(|()| true)
             }
             is_earlier => Ok(is_earlier?),
@@ -445,7 +452,7 @@ impl ChangeLogWriter {
     ) -> ChangeLogError {
         if allowance.is_exceeded.get() {
             let max_bytes = allowance.max_bytes;
-            ChangeLogError::NoRoom { max_bytes }
+            ChangeLogError::OverBudget { max_bytes }
         } else if self.monitor.advance(0).is_break() {
             ChangeLogError::Stopped
         } else {
@@ -456,24 +463,24 @@ impl ChangeLogWriter {
     /// Writes the recent part of the key index, or all of it if that part has grown too long.
     pub(super) fn write_key_index(
         &self,
-        places: &KeyIndex<'_>,
+        key_index: &KeyIndex<'_>,
     ) -> Result<(PathBuf, PathBuf), ChangeLogError> {
-        let name = if places.needs_rewrite() {
+        let name = if key_index.needs_rewrite() {
             KEY_INDEX_FILE
         } else {
             RECENT_KEY_INDEX_FILE
         };
-        let allowance = WriteAllowance::new(self.share.for_key_index_bytes(&self.log)?);
+        let allowance = WriteAllowance::new(self.budget.for_key_index_bytes(&self.log)?);
         let failed = || ChangeLogError::io("write", &self.path(name));
         let (path, file) = self.create(name, &allowance).map_err(failed())?;
         let mut file = BufWriter::with_capacity(1 << 16, file);
-        let written = if places.needs_rewrite() {
-            places.write_all(&mut file).map_err(|error| match error {
+        let written = if key_index.needs_rewrite() {
+            key_index.write_all(&mut file).map_err(|error| match error {
                 KeyIndexError::Write(error) => failed()(error),
                 error => IngestError::from(error).into(),
             })
         } else {
-            places.write_recent(&mut file).map_err(failed())
+            key_index.write_recent(&mut file).map_err(failed())
         };
         let written = written.and_then(|()| file.flush().map_err(failed()));
         written.map_err(|error| self.classify_error(error, &allowance))?;
@@ -489,11 +496,11 @@ impl ChangeLogWriter {
             synced.map_err(ChangeLogError::io("write", new))?;
         }
         // The key index comes last, because it must never be ahead of the log.
-        for (new, place) in &staged.files {
-            durable_file::rename(new, place).map_err(ChangeLogError::io("rename", new))?;
+        for (new, target) in &staged.files {
+            durable_file::rename(new, target).map_err(ChangeLogError::io("rename", new))?;
             durable_file::sync_dir(dir).map_err(ChangeLogError::io("sync", dir))?;
         }
-        self.share.save(&self.log);
-        Ok(staged.taken)
+        self.budget.save(&self.log);
+        Ok(staged.summary)
     }
 }

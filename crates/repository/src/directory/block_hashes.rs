@@ -26,14 +26,14 @@ impl BlockHasher {
     pub fn update(&mut self, mut bytes: &[u8]) {
         self.total_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
-            let room = BLOCK_BYTES - self.block_bytes;
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            self.block.update(now);
-            self.block_bytes += now.len();
+            let remaining = BLOCK_BYTES - self.block_bytes;
+            let (head, rest) = bytes.split_at(remaining.min(bytes.len()));
+            self.block.update(head);
+            self.block_bytes += head.len();
             if self.block_bytes == BLOCK_BYTES {
                 self.end_block();
             }
-            bytes = later;
+            bytes = rest;
         }
     }
 
@@ -131,9 +131,9 @@ impl<'h> BlockHashes<'h> {
         index: usize,
         buf: &mut Vec<u8>,
     ) -> io::Result<bool> {
-        let place = self.byte_range(index);
-        buf.resize((place.end - place.start) as usize, 0);
-        snapshot.read_exact_at(buf, place.start)?;
+        let range = self.byte_range(index);
+        buf.resize((range.end - range.start) as usize, 0);
+        snapshot.read_exact_at(buf, range.start)?;
         Ok(Some(blake3::hash(buf).as_bytes()) == self.hashes.get(index))
     }
 }
@@ -142,18 +142,18 @@ pub(crate) fn describe_mismatch(Range { start, end }: &Range<u64>) -> String {
     format!("snapshot checksum mismatch at offsets {start} to {end}")
 }
 
-/// Returns the byte ranges of up to `at_most` corrupt or unreadable blocks. Fails if `hashes` is
+/// Returns the byte ranges of up to `limit` corrupt or unreadable blocks. Fails if `hashes` is
 /// malformed. `progress` receives the number of bytes read, and can end the check early.
 pub fn find_corrupt_blocks(
     snapshot: &dyn ReadAt,
     hashes: &[u8],
-    at_most: usize,
+    limit: usize,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Result<Vec<Range<u64>>, BackupFileError> {
     let hashes = BlockHashes::parse(hashes)?;
     let all = 0..hashes.len();
     Ok(find_corrupt_blocks_in(
-        all, snapshot, &hashes, at_most, progress,
+        all, snapshot, &hashes, limit, progress,
     ))
 }
 
@@ -162,12 +162,12 @@ pub fn find_corrupt_blocks_in(
     blocks: Range<usize>,
     snapshot: &dyn ReadAt,
     hashes: &BlockHashes<'_>,
-    at_most: usize,
+    limit: usize,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Vec<Range<u64>> {
     // Reading several blocks takes a disk about as long as reading one.
     const AT_ONCE: usize = 16;
-    let mut found = Vec::new();
+    let mut corrupt = Vec::new();
     let (mut buf, mut block) = (Vec::new(), Vec::new());
     for from in blocks.clone().step_by(AT_ONCE) {
         let to = (from + AT_ONCE).min(blocks.end);
@@ -177,22 +177,22 @@ pub fn find_corrupt_blocks_in(
         let mut blocks = buf.chunks(BLOCK_BYTES);
         for index in from..to {
             let bytes = blocks.next().filter(|_| read.is_ok());
-            let is_whole = match bytes {
+            let is_intact = match bytes {
                 Some(bytes) => Some(blake3::hash(bytes).as_bytes()) == hashes.hashes.get(index),
                 // Retry each block, reporting progress because a disk spends seconds on a bad one.
                 None => {
                     if progress(0).is_break() {
-                        return found;
+                        return corrupt;
                     }
                     hashes
                         .is_intact(snapshot, index, &mut block)
                         .unwrap_or(false)
                 }
             };
-            if !is_whole {
-                found.push(hashes.byte_range(index));
-                if found.len() == at_most {
-                    return found;
+            if !is_intact {
+                corrupt.push(hashes.byte_range(index));
+                if corrupt.len() == limit {
+                    return corrupt;
                 }
             }
         }
@@ -200,7 +200,7 @@ pub fn find_corrupt_blocks_in(
             break;
         }
     }
-    found
+    corrupt
 }
 
 /// Returns whether all blocks were checked and are intact. Uses large reads on a single thread,
@@ -231,21 +231,21 @@ pub fn first_difference(
     let threads =
         std::thread::available_parallelism().map_or(1, |number| number.get().min(MAX_THREADS));
     let next = AtomicUsize::new(0);
-    let ended = AtomicBool::new(false);
+    let done = AtomicBool::new(false);
     let (sender, receiver) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..threads {
             let sender = sender.clone();
-            let (next, ended) = (&next, &ended);
+            let (next, done) = (&next, &done);
             scope.spawn(move || {
                 let mut buf = Vec::new();
-                while !ended.load(Ordering::Relaxed) {
+                while !done.load(Ordering::Relaxed) {
                     let from = next.fetch_add(AT_ONCE, Ordering::Relaxed);
                     let to = (from + AT_ONCE).min(hashes.hashes.len());
                     if from >= to {
                         break;
                     }
-                    let judged = |index| match hashes.is_intact(file, index, &mut buf) {
+                    let check = |index| match hashes.is_intact(file, index, &mut buf) {
                         Ok(true) => None,
                         Ok(false) => Some(Ok(hashes.byte_range(index))),
                         Err(error) => Some(Err(BlockCompareError::Read {
@@ -253,26 +253,26 @@ pub fn first_difference(
                             error,
                         })),
                     };
-                    let different = (from..to).find_map(judged).transpose();
+                    let mismatch = (from..to).find_map(check).transpose();
                     let bytes = hashes.byte_range(to - 1).end - hashes.byte_range(from).start;
-                    let _ = sender.send((bytes, different));
+                    let _ = sender.send((bytes, mismatch));
                 }
             });
         }
         drop(sender);
-        let mut found = Ok(None);
-        for (bytes, different) in receiver {
+        let mut result = Ok(None);
+        for (bytes, mismatch) in receiver {
             if progress(bytes).is_break() {
-                found = Err(BlockCompareError::Stopped);
+                result = Err(BlockCompareError::Stopped);
             }
-            if let Ok(None) = found {
-                found = different;
+            if let Ok(None) = result {
+                result = mismatch;
             }
-            if !matches!(found, Ok(None)) {
-                ended.store(true, Ordering::Relaxed);
+            if !matches!(result, Ok(None)) {
+                done.store(true, Ordering::Relaxed);
             }
         }
-        found
+        result
     })
 }
 
@@ -289,14 +289,9 @@ mod tests {
     fn all_damaged(
         snapshot: &dyn ReadAt,
         hashes: &[u8],
-        at_most: usize,
+        limit: usize,
     ) -> Result<Vec<Range<u64>>, BackupFileError> {
-        find_corrupt_blocks(
-            snapshot,
-            hashes,
-            at_most,
-            &mut |_| ControlFlow::Continue(()),
-        )
+        find_corrupt_blocks(snapshot, hashes, limit, &mut |_| ControlFlow::Continue(()))
     }
 
     #[test]

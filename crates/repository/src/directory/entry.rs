@@ -1,8 +1,8 @@
 //! Classifies the entries of a repository.
 
-use super::backup::StoredBackup;
-use super::names::{METADATA_FILE, PARTIAL_PREFIX, parse_backup_time, snapshot_file};
-use super::provenance::Provenance;
+use super::file_names::{METADATA_FILE, PARTIAL_PREFIX, parse_backup_time, snapshot_file};
+use super::imported_backups::LocalOrImported;
+use super::stored_backup::StoredBackup;
 use policy::metadata::{BackupMetadata, Level};
 use policy::retention::rules::{BackupCandidate, RecordedIncarnation};
 use std::os::unix::fs::MetadataExt;
@@ -12,13 +12,13 @@ use std::path::Path;
 #[derive(Debug, Clone)]
 pub struct RepositoryEntry {
     pub name: String,
-    pub kind: EntryKind,
+    pub kind: RepositoryEntryKind,
     /// The disk space that the entry's files use, some of which may be shared.
     pub disk_bytes: u64,
     /// A held backup is never removed automatically.
     pub held: bool,
     /// Where the backup comes from. `None` if the entry is not a readable backup.
-    pub provenance: Option<Provenance>,
+    pub provenance: Option<LocalOrImported>,
     /// Whether it is an imported backup that ranks below the local ones for retention and reading.
     /// A directory without an ID, such as a volume or a collection of exports, holds nothing but
     /// copies, so only downloads rank lower there.
@@ -26,7 +26,7 @@ pub struct RepositoryEntry {
 }
 
 #[derive(Debug, Clone)]
-pub enum EntryKind {
+pub enum RepositoryEntryKind {
     Backup(Box<StoredBackup>),
     /// A backup with corrupt or missing files, and the reason. It is never removed automatically,
     /// because it may be the only one left.
@@ -37,21 +37,21 @@ pub enum EntryKind {
     Partial,
 }
 
-impl EntryKind {
+impl RepositoryEntryKind {
     /// Classifies an entry. A backup is named after a time, and contains metadata or a snapshot.
-    pub(super) fn detect(path: &Path, name: &str) -> EntryKind {
+    pub(super) fn detect(path: &Path, name: &str) -> RepositoryEntryKind {
         if name.starts_with(PARTIAL_PREFIX) {
-            return EntryKind::Partial;
+            return RepositoryEntryKind::Partial;
         }
         let exists = |file: &str| path.join(file).symlink_metadata().is_ok();
         if parse_backup_time(name).is_none()
             || !(exists(METADATA_FILE) || exists(&snapshot_file(name)))
         {
-            return EntryKind::Foreign;
+            return RepositoryEntryKind::Foreign;
         }
         match StoredBackup::open(path, name) {
-            Ok(backup) => EntryKind::Backup(Box::new(backup)),
-            Err(problem) => EntryKind::Unreadable(problem.0),
+            Ok(backup) => RepositoryEntryKind::Backup(Box::new(backup)),
+            Err(problem) => RepositoryEntryKind::Unreadable(problem.0),
         }
     }
 }
@@ -62,13 +62,13 @@ impl RepositoryEntry {
     #[must_use]
     pub fn is_imported(&self) -> bool {
         self.provenance
-            .is_some_and(|provenance| provenance != Provenance::Local)
+            .is_some_and(|provenance| provenance != LocalOrImported::Local)
     }
 
     #[must_use]
     pub fn backup(&self) -> Option<&StoredBackup> {
         match &self.kind {
-            EntryKind::Backup(backup) => Some(backup),
+            RepositoryEntryKind::Backup(backup) => Some(backup),
             _ => None,
         }
     }
@@ -97,8 +97,8 @@ pub fn describe_imported(entries: &[RepositoryEntry]) -> Option<String> {
     const MAX_NAMED: usize = 3;
     let imported = entries.iter().filter(|entry| entry.is_imported());
     let described = imported.filter_map(|entry| {
-        let (how, node) = (entry.provenance?.name(), &entry.metadata()?.node);
-        Some(format!("{} ({how}, from node {node:?})", entry.name))
+        let (provenance, node) = (entry.provenance?.name(), &entry.metadata()?.node);
+        Some(format!("{} ({provenance}, from node {node:?})", entry.name))
     });
     let mut described: Vec<_> = described.collect();
     if described.len() > MAX_NAMED {
@@ -120,14 +120,17 @@ pub fn candidate_from_metadata(name: &str, record: &BackupMetadata) -> BackupCan
         member_id: record.member.id.clone(),
         revision: record.snapshot.reached_revision(),
         cluster_uid: record.cluster.as_ref().map(|cluster| cluster.uid.clone()),
-        recorded_life: record.life.as_ref().map(|first| RecordedIncarnation {
-            node: record.node.clone(),
-            first: first.clone(),
-            since: parse_backup_time(first).unwrap_or(record.started_at),
-        }),
+        recorded_incarnation: record
+            .incarnation
+            .as_ref()
+            .map(|first| RecordedIncarnation {
+                node: record.node.clone(),
+                first: first.clone(),
+                since: parse_backup_time(first).unwrap_or(record.started_at),
+            }),
         keys: record.snapshot.total_keys,
         consistent_index: record.snapshot.consistent_index.filter(|index| *index > 0),
-        life: Some(0),
+        incarnation: Some(0),
         verified: record.verified.contains(&Level::Content),
         held: false,
         disk_bytes: 0,
@@ -141,5 +144,7 @@ pub(super) fn disk_bytes(path: &Path) -> u64 {
     let all = files
         .map(|file| file.metadata())
         .chain([path.symlink_metadata()]);
-    all.flatten().map(|one| one.blocks() * SECTOR_BYTES).sum()
+    all.flatten()
+        .map(|metadata| metadata.blocks() * SECTOR_BYTES)
+        .sum()
 }

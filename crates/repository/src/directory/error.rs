@@ -17,9 +17,9 @@ impl BackupFileError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepositoryError {
-    #[error("cannot {what} {path}: {source}")]
+    #[error("cannot {operation} {path}: {source}")]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         source: io::Error,
     },
@@ -37,9 +37,9 @@ pub enum RepositoryError {
 }
 
 impl RepositoryError {
-    pub fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| RepositoryError::Io {
-            what,
+            operation,
             path: path.into(),
             source,
         }

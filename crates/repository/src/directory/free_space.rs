@@ -40,8 +40,8 @@ impl FilesystemSpace {
         self.total_bytes / PART / backup_bytes.max(1)
     }
 
-    pub fn reserve_bytes(&self, set: Option<u64>) -> u64 {
-        set.unwrap_or_else(|| self.default_reserve_bytes())
+    pub fn reserve_bytes(&self, configured: Option<u64>) -> u64 {
+        configured.unwrap_or_else(|| self.default_reserve_bytes())
     }
 
     /// Returns whether `bytes` can be written without using the reserve.

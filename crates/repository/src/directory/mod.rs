@@ -9,34 +9,34 @@
 //! Listing and retention trust the metadata, and check only that the files exist and the snapshot
 //! has the right length, because reading every backup each time would disturb etcd.
 //!
-//! - [`mod@backup`], [`names`]: a backup's files and their names.
+//! - [`stored_backup`], [`file_names`]: a backup's files and their names.
 //! - [`block_hashes`]: a hash for each block of a snapshot.
-//! - [`disk_use`]: the disk usage of backups that share space.
+//! - [`disk_usage`]: the disk usage of backups that share space.
 
-pub mod backup;
 pub mod block_hashes;
-mod candidates;
-pub(crate) mod compared_pages;
-pub mod disk_use;
+pub mod disk_usage;
 mod entry;
 mod error;
+pub mod file_names;
 mod free_space;
-mod handle;
+mod imported_backups;
 pub(crate) mod lock_file;
-pub mod names;
-mod provenance;
+mod repository;
+mod retention_candidates;
 mod server_lock;
+pub(crate) mod snapshot_read_tracker;
 mod staging;
+pub mod stored_backup;
 mod tmpfs;
 
-pub(crate) use backup::MAX_METADATA_BYTES;
-pub use backup::StoredBackup;
-pub use entry::{EntryKind, RepositoryEntry, candidate_from_metadata, describe_imported};
+pub use entry::{RepositoryEntry, RepositoryEntryKind, candidate_from_metadata, describe_imported};
 pub use error::{BackupFileError, RepositoryError};
+pub use file_names::{format_backup_name, parse_backup_time};
 pub use free_space::FilesystemSpace;
-pub use handle::{DEFAULT_ROOT, LockedRepository, Repository, SweepOutcome};
-pub use names::{format_backup_name, parse_backup_time};
-pub use provenance::Provenance;
-pub(crate) use provenance::UNKNOWN_REPOSITORY;
+pub use imported_backups::LocalOrImported;
+pub(crate) use imported_backups::UNKNOWN_REPOSITORY;
+pub use repository::{CrashCleanupOutcome, DEFAULT_ROOT, LockedRepository, Repository};
 pub use server_lock::ServerLock;
 pub use staging::StagingDir;
+pub(crate) use stored_backup::MAX_METADATA_BYTES;
+pub use stored_backup::StoredBackup;

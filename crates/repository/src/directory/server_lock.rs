@@ -4,9 +4,9 @@
 //! This is separate from the repository lock, so commands can run alongside a server.
 
 use super::error::RepositoryError;
+use super::file_names::{CLAIM_FILE, SERVER_LOCK_FILE};
 use super::lock_file;
-use super::names::{CLAIM_FILE, SERVER_LOCK_FILE};
-use crate::directory::handle::Repository;
+use crate::directory::repository::Repository;
 use std::fs::File;
 use std::path::Path;
 

@@ -1,9 +1,9 @@
 //! Stages a backup in a hidden directory until it is published.
 
 use super::error::RepositoryError;
-use super::names::parse_backup_time;
+use super::file_names::parse_backup_time;
 use disk::durable_file;
-use disk::hidden_dir::HiddenDir;
+use disk::staging_dir::HiddenStagingDir;
 use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use std::sync::Arc;
 pub struct StagingDir {
     name: String,
     dir: PathBuf,
-    place: PathBuf,
+    final_path: PathBuf,
     is_finished: bool,
     /// The repository lock, held until the directory is removed. `None` outside a repository.
     lock: Option<Arc<dyn Any + Send + Sync>>,
     /// Outside a repository, marks the directory as in use.
-    _hidden: Option<HiddenDir>,
+    _hidden: Option<HiddenStagingDir>,
 }
 
 impl StagingDir {
     pub(super) fn in_repository(
         lock: Arc<dyn Any + Send + Sync>,
-        place: PathBuf,
+        final_path: PathBuf,
         name: String,
         dir: PathBuf,
     ) -> Result<Self, RepositoryError> {
         durable_file::create_dir(&dir).map_err(RepositoryError::io("create", &dir))?;
         Ok(StagingDir {
-            place,
+            final_path,
             name,
             dir,
             is_finished: false,
@@ -38,17 +38,17 @@ impl StagingDir {
         })
     }
 
-    /// Creates a directory next to `place` for an incoming backup. Several can arrive concurrently.
-    pub(crate) fn beside(place: &Path, name: &str) -> Result<Self, RepositoryError> {
-        let parent = place.parent().unwrap_or(place);
-        let hidden = HiddenDir::create(parent, name, ".partial-", |name| {
+    /// Creates a directory next to `final_path` for an incoming backup. Several can arrive concurrently.
+    pub(crate) fn next_to(final_path: &Path, name: &str) -> Result<Self, RepositoryError> {
+        let parent = final_path.parent().unwrap_or(final_path);
+        let hidden = HiddenStagingDir::create(parent, name, ".partial-", |name| {
             parse_backup_time(name).is_some()
         });
         let hidden = hidden.map_err(RepositoryError::io("create a directory in", parent))?;
         Ok(StagingDir {
             name: name.into(),
             dir: hidden.path.clone(),
-            place: place.into(),
+            final_path: final_path.into(),
             is_finished: false,
             lock: None,
             _hidden: Some(hidden),
@@ -72,7 +72,7 @@ impl StagingDir {
     /// Returns the backup's directory after publication.
     #[must_use]
     pub fn final_path(&self) -> &Path {
-        &self.place
+        &self.final_path
     }
 
     /// Returns a file's path before publication.
@@ -83,10 +83,10 @@ impl StagingDir {
 
     /// Publishes the backup. All its files must have been synced.
     pub fn publish(mut self) -> Result<PathBuf, RepositoryError> {
-        durable_file::publish(&self.dir, &self.place)
-            .map_err(RepositoryError::io("publish", &self.place))?;
+        durable_file::publish(&self.dir, &self.final_path)
+            .map_err(RepositoryError::io("publish", &self.final_path))?;
         self.is_finished = true;
-        Ok(self.place.clone())
+        Ok(self.final_path.clone())
     }
 
     /// Removes the directory. If that fails, the next run in the repository does it.

@@ -10,17 +10,17 @@ const OVERLAYFS: i64 = 0x794c_7630;
 
 /// Returns whether `dir` is known to be in memory. `file` must be a file that we wrote in it.
 pub(super) fn is_in_memory(dir: &Path, file: &Path) -> bool {
-    let Ok(found) = rustix::fs::statfs(dir) else {
+    let Ok(stat) = rustix::fs::statfs(dir) else {
         return false;
     };
-    match found.f_type {
+    match stat.f_type {
         TMPFS | RAMFS => true,
         // A pod cannot see the upper layer, which holds written files. But overlayfs forwards
         // FIEMAP to it (Linux: `ovl_fiemap`), and only disk filesystems support that.
         OVERLAYFS => File::open(file).is_ok_and(|file| {
             let first = fiemap::Fiemap::new(file).next();
-            first.is_some_and(|place| {
-                place.is_err_and(|error| error.kind() == std::io::ErrorKind::Unsupported)
+            first.is_some_and(|extent| {
+                extent.is_err_and(|error| error.kind() == std::io::ErrorKind::Unsupported)
             })
         }),
         _ => false,

@@ -1,7 +1,7 @@
 //! Summarizes a day's events in a single line of bounded size.
 
 use super::event::{
-    BackupEvent, DAY_KIND, FailureEvent, LogbookEvent, Timestamped, UploadEvent,
+    BackupFailureEvent, BackupSuccessEvent, DAY_KIND, LogbookEvent, Timestamped, UploadEvent,
     UploadFailureEvent, encode_line,
 };
 use crate::logbook::resource_sizes::{MAX_NAMED_RESOURCES, ResourceSizes};
@@ -27,11 +27,11 @@ pub type RawLogbookLine = serde_json::Map<String, Value>;
 #[serde(default)]
 pub struct DailySummary {
     #[serde(skip_serializing_if = "is_default")]
-    pub backups: BackupTotals,
+    pub backups: DailyBackupTotals,
     #[serde(skip_serializing_if = "is_default")]
-    pub failures: FailureTotals,
+    pub failures: DailyFailureTotals,
     #[serde(skip_serializing_if = "is_default")]
-    pub copies: UploadTotals,
+    pub copies: DailyUploadTotals,
     /// The day's last measurement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizes: Option<Timestamped<ResourceSizes>>,
@@ -50,27 +50,27 @@ pub struct DailySummary {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BackupTotals {
+pub struct DailyBackupTotals {
     pub count: u64,
     /// The total duration.
     pub took_ms: u64,
     pub longest_ms: u64,
     pub written_bytes: u64,
-    pub last: Option<Timestamped<BackupEvent>>,
+    pub last: Option<Timestamped<BackupSuccessEvent>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FailureTotals {
+pub struct DailyFailureTotals {
     pub count: u64,
     /// The number of failures per reason.
     pub reasons: BTreeMap<String, u64>,
-    pub last: Option<Timestamped<FailureEvent>>,
+    pub last: Option<Timestamped<BackupFailureEvent>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct UploadTotals {
+pub struct DailyUploadTotals {
     pub count: u64,
     pub sent_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -89,7 +89,7 @@ fn add(sum: &mut u64, more: u64) {
 }
 
 fn keep_last<T>(last: &mut Option<Timestamped<T>>, other: Option<Timestamped<T>>) {
-    let at = |one: &Option<Timestamped<T>>| one.as_ref().map(|one| one.at);
+    let at = |entry: &Option<Timestamped<T>>| entry.as_ref().map(|entry| entry.at);
     if at(&other) >= at(last) {
         *last = other;
     }
@@ -119,32 +119,40 @@ impl DailySummary {
     /// Adds a frequent event to the totals. Returns `false` for rare events.
     fn count(&mut self, at: Timestamp, event: &LogbookEvent) -> bool {
         match event.clone() {
-            LogbookEvent::Backup(what) => {
+            LogbookEvent::Backup(payload) => {
                 let backups = &mut self.backups;
                 add(&mut backups.count, 1);
-                add(&mut backups.took_ms, what.took_ms);
-                add(&mut backups.written_bytes, what.written_bytes);
-                backups.longest_ms = backups.longest_ms.max(what.took_ms);
-                keep_last(&mut backups.last, Some(Timestamped { at, what }));
+                add(&mut backups.took_ms, payload.took_ms);
+                add(&mut backups.written_bytes, payload.written_bytes);
+                backups.longest_ms = backups.longest_ms.max(payload.took_ms);
+                keep_last(&mut backups.last, Some(Timestamped { at, what: payload }));
             }
-            LogbookEvent::Failure(what) => {
+            LogbookEvent::Failure(payload) => {
                 add(&mut self.failures.count, 1);
-                self.failures.add_reason(what.reason.clone(), 1);
-                keep_last(&mut self.failures.last, Some(Timestamped { at, what }));
+                self.failures.add_reason(payload.reason.clone(), 1);
+                keep_last(
+                    &mut self.failures.last,
+                    Some(Timestamped { at, what: payload }),
+                );
             }
-            LogbookEvent::Copy(what) => {
+            LogbookEvent::Copy(payload) => {
                 add(&mut self.copies.count, 1);
-                add(&mut self.copies.sent_bytes, what.sent_bytes);
-                keep_last(&mut self.copies.last, Some(Timestamped { at, what }));
+                add(&mut self.copies.sent_bytes, payload.sent_bytes);
+                keep_last(
+                    &mut self.copies.last,
+                    Some(Timestamped { at, what: payload }),
+                );
             }
-            LogbookEvent::CopyFailure(what) => {
+            LogbookEvent::CopyFailure(payload) => {
                 add(&mut self.copies.failures, 1);
                 keep_last(
                     &mut self.copies.last_failure,
-                    Some(Timestamped { at, what }),
+                    Some(Timestamped { at, what: payload }),
                 );
             }
-            LogbookEvent::Sizes(what) => keep_last(&mut self.sizes, Some(Timestamped { at, what })),
+            LogbookEvent::Sizes(payload) => {
+                keep_last(&mut self.sizes, Some(Timestamped { at, what: payload }))
+            }
             LogbookEvent::Life(_) | LogbookEvent::Restore(_) | LogbookEvent::Version(_) => {
                 return false;
             }
@@ -199,7 +207,7 @@ impl DailySummary {
         while line.len() > MAX_SUMMARY_BYTES {
             // An entry with a long resource name takes about 100 bytes.
             let too_many = (line.len() - MAX_SUMMARY_BYTES).div_ceil(100);
-            let named = self.sizes.as_ref().map(|one| one.what.resources.len());
+            let named = self.sizes.as_ref().map(|entry| entry.what.resources.len());
             if let (Some(sizes), Some(named @ 1..)) = (&mut self.sizes, named) {
                 sizes.what.keep_largest(named.saturating_sub(too_many));
             } else if self.events.pop().is_some() {
@@ -242,7 +250,7 @@ struct TaggedSummary<'d> {
     day: &'d DailySummary,
 }
 
-impl FailureTotals {
+impl DailyFailureTotals {
     fn add_reason(&mut self, reason: String, count: u64) {
         let fits = self.reasons.contains_key(&reason) || self.reasons.len() < MAX_REASONS;
         let reason = if fits { reason } else { OTHER_REASON.into() };

@@ -31,8 +31,8 @@ pub struct Timestamped<T> {
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum LogbookEvent {
     /// A verified backup was taken.
-    Backup(BackupEvent),
-    Failure(FailureEvent),
+    Backup(BackupSuccessEvent),
+    Failure(BackupFailureEvent),
     /// A backup was uploaded.
     Copy(UploadEvent),
     /// An upload failed.
@@ -40,14 +40,14 @@ pub enum LogbookEvent {
     /// etcd's contents were measured by resource.
     Sizes(ResourceSizes),
     /// A new cluster incarnation started.
-    Life(NewIncarnation),
+    Life(NewIncarnationEvent),
     /// Data was restored on this node, or a restore was undone.
     Restore(RestoreEvent),
     Version(VersionChangeEvent),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupEvent {
+pub struct BackupSuccessEvent {
     pub name: String,
     pub took_ms: u64,
     /// The size of the database.
@@ -59,8 +59,8 @@ pub struct BackupEvent {
     /// In hexadecimal.
     pub cluster_id: String,
     /// The incarnation, as named in the backup's metadata.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub life: Option<String>,
+    #[serde(rename = "life", default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<String>,
     /// The version of etcd.
     pub etcd: String,
     /// The version of etcd-lifeboat.
@@ -71,7 +71,7 @@ pub struct BackupEvent {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailureEvent {
+pub struct BackupFailureEvent {
     /// The same label as in the metrics.
     pub reason: String,
     pub problem: String,
@@ -91,9 +91,9 @@ pub struct UploadFailureEvent {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewIncarnation {
+pub struct NewIncarnationEvent {
     /// How the new incarnation was detected.
-    pub because: IncarnationCause,
+    pub because: NewIncarnationCause,
     /// The revision of the incarnation's first backup.
     pub revision: i64,
     pub cluster_id: String,
@@ -101,7 +101,7 @@ pub struct NewIncarnation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum IncarnationCause {
+pub enum NewIncarnationCause {
     /// The cluster ID changed.
     OtherCluster,
     RevisionFell,
@@ -143,11 +143,11 @@ pub fn truncate_problem(problem: &str) -> String {
     }
 }
 
-impl BackupEvent {
+impl BackupSuccessEvent {
     /// Returns the versions that changed since the previous backup.
     #[must_use]
-    pub fn version_changes(&self, before: &BackupEvent) -> Vec<VersionChangeEvent> {
-        let versions = |backup: &BackupEvent| {
+    pub fn version_changes(&self, before: &BackupSuccessEvent) -> Vec<VersionChangeEvent> {
+        let versions = |backup: &BackupSuccessEvent| {
             let kubernetes = backup.kubernetes.clone().unwrap_or_default();
             [backup.etcd.clone(), backup.program.clone(), kubernetes]
         };

@@ -44,12 +44,12 @@ pub struct Logbook {
 #[must_use]
 pub fn record_event(root: &Path, event: LogbookEvent) -> Option<String> {
     let root = root.to_path_buf();
-    let writing = move || {
+    let write = move || {
         let repository = Repository::open_as_owner(&root).ok()?;
         Logbook::for_repository(&repository).write_or_warn(Timestamp::now(), |_| vec![event])
     };
-    let written = run_without_runtime("writing the logbook", writing);
-    written.unwrap_or_else(|hangs| Some(hangs.to_string()))
+    let written = run_without_runtime("writing the logbook", write);
+    written.unwrap_or_else(|hang| Some(hang.to_string()))
 }
 
 impl Logbook {
@@ -105,23 +105,23 @@ impl Logbook {
         events: impl FnOnce(&LogbookTail) -> Vec<LogbookEvent>,
     ) -> Result<(), RepositoryError> {
         let _lock = self.lock()?;
-        let mut end = self.tail(now)?;
+        let mut tail = self.tail(now)?;
         let mut fold = Ok(());
-        if end.must_fold {
+        if tail.must_fold {
             fold = self.fold(now);
             match &fold {
-                Ok(()) => end.is_torn = false,
+                Ok(()) => tail.is_torn = false,
                 // Stop appending, or the file would fill the disk.
                 Err(_) if self.bytes() > MAX_BYTES => return fold,
                 Err(_) => {}
             }
         }
         let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
-        let events = events(&end);
+        let events = events(&tail);
         if !events.is_empty() {
-            let mut text = Vec::from_iter(end.is_torn.then_some(b'\n'));
-            for what in events {
-                text.extend(encode_line(&Timestamped { at, what }));
+            let mut text = Vec::from_iter(tail.is_torn.then_some(b'\n'));
+            for event in events {
+                text.extend(encode_line(&Timestamped { at, what: event }));
             }
             self.append(&text)
                 .map_err(RepositoryError::io("write", &self.path))?;
@@ -189,12 +189,12 @@ impl Logbook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logbook::event::{FailureEvent, VersionChangeEvent};
+    use crate::logbook::event::{BackupFailureEvent, VersionChangeEvent};
     use jiff::SignedDuration;
     use std::os::unix::fs::MetadataExt;
 
     fn failure(problem: &str) -> LogbookEvent {
-        LogbookEvent::Failure(FailureEvent {
+        LogbookEvent::Failure(BackupFailureEvent {
             reason: "member".into(),
             problem: problem.into(),
         })
@@ -226,7 +226,13 @@ mod tests {
                         let now = start + SignedDuration::from_hours(24 * (run + writer));
                         // The lock is not fair, so a writer can time out on a slow disk.
                         while let Err(error) = logbook.write(now, |_| vec![failure("x")]) {
-                            let is_busy = matches!(error, RepositoryError::Io { what: "lock", .. });
+                            let is_busy = matches!(
+                                error,
+                                RepositoryError::Io {
+                                    operation: "lock",
+                                    ..
+                                }
+                            );
                             assert!(is_busy, "{error}");
                         }
                     }

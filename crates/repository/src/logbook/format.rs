@@ -1,6 +1,6 @@
 //! Parses the logbook and folds it into daily summaries. Unreadable lines are skipped and counted.
 
-use super::event::{BackupEvent, DAY_KIND, LogbookEvent, Timestamped};
+use super::event::{BackupSuccessEvent, DAY_KIND, LogbookEvent, Timestamped};
 use crate::logbook::daily_summary;
 use crate::logbook::daily_summary::DailySummary;
 use jiff::Timestamp;
@@ -22,7 +22,7 @@ pub const TAIL_BYTES: u64 = 2 * MAX_TODAY_BYTES as u64;
 /// The state of the logbook that a writer needs for the next line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LogbookTail {
-    pub last_backup: Option<BackupEvent>,
+    pub last_backup: Option<BackupSuccessEvent>,
     /// Whether today's resource sizes are recorded.
     pub has_sizes: bool,
     /// Whether a finished day is not yet summarized, or today's lines are too large.
@@ -60,9 +60,9 @@ pub fn utc_date(at: Timestamp) -> Date {
 fn lines(text: &[u8]) -> impl DoubleEndedIterator<Item = Line<'_>> {
     let lines = text.split(|byte| *byte == b'\n');
     lines.filter(|line| !line.is_empty()).map(|text| {
-        let is_ours = text.len() <= MAX_LINE_BYTES;
+        let fits = text.len() <= MAX_LINE_BYTES;
         let head: Option<LineHeader<'_>> =
-            is_ours.then(|| serde_json::from_slice(text).ok()).flatten();
+            fits.then(|| serde_json::from_slice(text).ok()).flatten();
         let head = head.map(|head| {
             let kind = match &*head.kind {
                 DAY_KIND => LineKind::Day,
@@ -116,16 +116,16 @@ pub fn fold_days(text: &[u8], now: Timestamp) -> Vec<u8> {
     while days.len() > RETAINED_DAYS {
         days.pop_first();
     }
-    let of_today = days.remove(&today).unwrap_or_default();
+    let today_lines = days.remove(&today).unwrap_or_default();
     let mut folded = Vec::new();
     for (date, lines) in days {
         fold_into(&mut folded, date, &lines);
     }
     // Today comes last, even after days that a wrong clock dated later.
-    if bytes(&of_today) > MAX_TODAY_BYTES {
-        fold_into(&mut folded, today, &of_today);
+    if bytes(&today_lines) > MAX_TODAY_BYTES {
+        fold_into(&mut folded, today, &today_lines);
     } else {
-        for line in of_today {
+        for line in today_lines {
             push(&mut folded, line.text);
         }
     }
@@ -144,8 +144,8 @@ fn push(out: &mut Vec<u8>, line: &[u8]) {
 fn fold_into(out: &mut Vec<u8>, date: Date, lines: &[Line<'_>]) {
     match lines {
         // Keep a summary verbatim, to preserve fields from later versions.
-        [one] if one.is(LineKind::Day) && one.text.len() < daily_summary::MAX_SUMMARY_BYTES => {
-            push(out, one.text)
+        [line] if line.is(LineKind::Day) && line.text.len() < daily_summary::MAX_SUMMARY_BYTES => {
+            push(out, line.text)
         }
         lines => {
             let start = date.to_zoned(TimeZone::UTC);
@@ -156,11 +156,11 @@ fn fold_into(out: &mut Vec<u8>, date: Date, lines: &[Line<'_>]) {
 }
 
 impl Line<'_> {
-    fn is(&self, wanted: LineKind) -> bool {
-        self.head.is_some_and(|(_, kind)| kind == wanted)
+    fn is(&self, expected: LineKind) -> bool {
+        self.head.is_some_and(|(_, kind)| kind == expected)
     }
 
-    fn last_backup(&self) -> Option<BackupEvent> {
+    fn last_backup(&self) -> Option<BackupSuccessEvent> {
         if self.is(LineKind::Day) {
             let day: DailySummary = serde_json::from_slice(self.text).ok()?;
             return day.backups.last.map(|last| last.what);

@@ -53,17 +53,17 @@ impl ResourceSizes {
     /// [`ResourceSizes::set_writer`], which takes only a sample because finding the writer is slow.
     pub fn count(&mut self, key: &[u8], bytes: u64) -> bool {
         let resource = resource_for_key(key);
-        let one = ResourceSize { objects: 1, bytes };
+        let object = ResourceSize { objects: 1, bytes };
         if let Some(size) = self.resources.get_mut(&resource) {
-            size.add(one);
+            size.add(object);
             // The last sample is always among the newest eighth of the objects.
-            let part = size.objects.checked_ilog2().map_or(1, |log| 1 << log) / 8;
-            return size.objects.is_multiple_of(part.max(1));
+            let interval = size.objects.checked_ilog2().map_or(1, |log| 1 << log) / 8;
+            return size.objects.is_multiple_of(interval.max(1));
         } else if self.resources.len() < MAX_GROUPS && resource.len() <= MAX_NAME_BYTES {
-            self.resources.insert(resource, one);
+            self.resources.insert(resource, object);
             return true;
         }
-        self.rest.add(one);
+        self.rest.add(object);
         false
     }
 
@@ -75,17 +75,17 @@ impl ResourceSizes {
     }
 
     /// Keeps the `number` largest resources by name, and adds the others to `rest`.
-    pub fn keep_largest(&mut self, number: usize) {
+    pub fn keep_largest(&mut self, count: usize) {
         let mut by_size: Vec<_> = self
             .resources
             .iter()
             .map(|(name, size)| (size.bytes, name.clone()))
             .collect();
-        by_size.sort_by(|one, other| other.cmp(one));
-        let largest = by_size.iter().take(number.min(MAX_WRITERS));
+        by_size.sort_by(|a, b| b.cmp(a));
+        let largest = by_size.iter().take(count.min(MAX_WRITERS));
         let largest: BTreeSet<_> = largest.map(|(_, name)| name).collect();
         self.writers.retain(|name, _| largest.contains(name));
-        for (_, name) in by_size.into_iter().skip(number) {
+        for (_, name) in by_size.into_iter().skip(count) {
             if let Some(size) = self.resources.remove(&name) {
                 self.rest.add(size);
             }

@@ -1,8 +1,8 @@
 //! Tests the logbook's folding, size limits and tolerance of corrupt or unknown lines.
 
 use super::event::{
-    BackupEvent, FailureEvent, IncarnationCause, NewIncarnation, UploadEvent, UploadFailureEvent,
-    encode_line,
+    BackupFailureEvent, BackupSuccessEvent, NewIncarnationCause, NewIncarnationEvent, UploadEvent,
+    UploadFailureEvent, encode_line,
 };
 use super::{DailySummary, LogbookEvent, Timestamped};
 use crate::logbook::daily_summary::{MAX_SUMMARY_BYTES, RawLogbookLine};
@@ -24,7 +24,7 @@ fn after(seconds: i64) -> Timestamp {
 }
 
 fn backup(revision: i64) -> LogbookEvent {
-    LogbookEvent::Backup(BackupEvent {
+    LogbookEvent::Backup(BackupSuccessEvent {
         name: "2026-11-22_031500".into(),
         took_ms: 1234,
         bytes: 1_234_567_890,
@@ -32,7 +32,7 @@ fn backup(revision: i64) -> LogbookEvent {
         revision,
         keys: 123_456,
         cluster_id: "7953e40dc976563a".into(),
-        life: Some("2026-11-20_031500".into()),
+        incarnation: Some("2026-11-20_031500".into()),
         etcd: "3.6.6".into(),
         program: "0.1.0".into(),
         kubernetes: Some("v1.35.0".into()),
@@ -40,15 +40,15 @@ fn backup(revision: i64) -> LogbookEvent {
 }
 
 fn failure() -> LogbookEvent {
-    LogbookEvent::Failure(FailureEvent {
+    LogbookEvent::Failure(BackupFailureEvent {
         reason: "member".into(),
         problem: "cannot connect to https://127.0.0.1:2379: connection refused".into(),
     })
 }
 
-fn life() -> LogbookEvent {
-    LogbookEvent::Life(NewIncarnation {
-        because: IncarnationCause::RevisionFell,
+fn incarnation() -> LogbookEvent {
+    LogbookEvent::Life(NewIncarnationEvent {
+        because: NewIncarnationCause::RevisionFell,
         revision: 7,
         cluster_id: "7953e40dc976563a".into(),
     })
@@ -103,7 +103,7 @@ fn any_line() -> impl Strategy<Value = Vec<u8>> {
     let events = prop_oneof![
         (1..i64::MAX).prop_map(backup),
         Just(failure()),
-        Just(life()),
+        Just(incarnation()),
         (0..20usize).prop_map(sizes),
         Just(LogbookEvent::Copy(UploadEvent {
             backup: "2026-11-22_031500".into(),
@@ -182,7 +182,7 @@ fn retains_thirteen_months_despite_wrong_clock() {
 #[test]
 fn full_logbook_stays_under_4_mib() {
     let mut lines = text((0..288).map(|run| (run * 300, backup(1_234_567_890 + run))));
-    lines.extend(text([(1, sizes(400)), (2, failure()), (3, life())]));
+    lines.extend(text([(1, sizes(400)), (2, failure()), (3, incarnation())]));
     let day = String::from_utf8(fold_days(&lines, after(DAY_S))).unwrap();
     // Each day is like the first one.
     let book = (0..RETAINED_DAYS as i64).map(|number| {
@@ -261,12 +261,12 @@ fn summary_size_is_bounded() {
     let long = "x".repeat(5000);
     let mut day = DailySummary::default();
     for at in 0..40 {
-        let event = LogbookEvent::Failure(FailureEvent {
+        let event = LogbookEvent::Failure(BackupFailureEvent {
             reason: format!("{at}{long}"),
             problem: long.clone(),
         });
         day.add(serde_json::from_slice(&text([(at, event)])).unwrap());
-        day.add(serde_json::from_slice(&text([(at, life())])).unwrap());
+        day.add(serde_json::from_slice(&text([(at, incarnation())])).unwrap());
     }
     let line = day.into_line(start());
     assert!(line.len() <= MAX_SUMMARY_BYTES);

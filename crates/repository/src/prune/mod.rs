@@ -3,37 +3,39 @@
 //! The newest incomplete backup is retained: it may be the only backup, and it shows what went
 //! wrong.
 
-use crate::directory::disk_use::CombinedUsage;
+use crate::directory::disk_usage::DiskUsageAccumulator;
 use crate::directory::{
     FilesystemSpace, LockedRepository, Repository, RepositoryEntry, RepositoryError,
 };
 use disk::progress::{NoopMonitor, ProgressMonitor};
 use policy::metadata::BackupMetadata;
 use policy::retention::rules;
-use policy::retention::rules::{BackupRemoval, ForgetError, RetentionLimit, select_to_forget};
-use policy::retention::tiers::{RetentionConfig, RetentionDecision, TierCost, apply_tiers};
+use policy::retention::rules::{
+    BackupRemoval, ForgetClusterError, RetentionLimit, select_to_forget,
+};
+use policy::retention::tiers::{RetentionConfig, RetentionDecision, TieredBackupCost, apply_tiers};
 
 #[derive(Debug, Default)]
 pub struct PruneOutcome {
     pub removed: Vec<BackupRemoval>,
     /// Names of the backups that were moved to tiered retention.
-    pub taken_over: Vec<String>,
+    pub promoted: Vec<String>,
     /// One error message for each backup that could not be removed or moved.
     pub failed: Vec<String>,
 }
 
 /// The backups that the user wants removed.
 #[derive(Debug, Clone, Copy)]
-pub enum Request<'r> {
+pub enum ManualPruneRequest<'r> {
     /// Those that a policy does not retain.
     Policy(RetentionLimit),
     /// Those retained from the previous cluster that the named backup belongs to.
     Forget(&'r str),
 }
 
-/// The result of a [`Request`].
+/// The result of a [`ManualPruneRequest`].
 #[derive(Debug)]
-pub struct Outcome {
+pub struct ManualPruneOutcome {
     pub removals: Vec<BackupRemoval>,
     /// Names of the remaining backups.
     pub kept: Vec<String>,
@@ -46,21 +48,28 @@ pub enum PruneError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error("{name}: {reason}")]
-    NotForgotten { name: String, reason: ForgetError },
+    NotForgotten {
+        name: String,
+        reason: ForgetClusterError,
+    },
 }
 
-impl Request<'_> {
+impl ManualPruneRequest<'_> {
     /// Locks the repository and removes the backups. With `dry_run`, only plans the removals.
-    pub fn run(self, repository: &Repository, dry_run: bool) -> Result<Outcome, PruneError> {
+    pub fn run(
+        self,
+        repository: &Repository,
+        dry_run: bool,
+    ) -> Result<ManualPruneOutcome, PruneError> {
         let mut problems = Vec::new();
         let planned = || match self {
-            Request::Forget(name) => {
+            ManualPruneRequest::Forget(name) => {
                 plan_forget(repository, name)?.map_err(|reason| PruneError::NotForgotten {
                     name: name.into(),
                     reason,
                 })
             }
-            Request::Policy(policy) => Ok(planned_removals(repository, policy, None)?),
+            ManualPruneRequest::Policy(policy) => Ok(planned_removals(repository, policy, None)?),
         };
         let removals: Vec<BackupRemoval> = if dry_run {
             planned()?
@@ -68,8 +77,8 @@ impl Request<'_> {
             let locked = repository.lock()?;
             let swept = locked.sweep()?;
             let pruned = match self {
-                Request::Forget(_) => remove_all(&locked, planned()?, &|| ()),
-                Request::Policy(policy) => prune(
+                ManualPruneRequest::Forget(_) => remove_all(&locked, planned()?, &|| ()),
+                ManualPruneRequest::Policy(policy) => prune(
                     &locked,
                     RetentionConfig::without_tiers(policy),
                     None,
@@ -90,7 +99,7 @@ impl Request<'_> {
             .filter(|entry| entry.metadata().is_some() && !removed.contains(&&entry.name))
             .map(|entry| entry.name)
             .collect();
-        Ok(Outcome {
+        Ok(ManualPruneOutcome {
             removals,
             kept,
             problems,
@@ -115,10 +124,10 @@ pub fn prune(
         let _ = monitor.advance(0);
     };
     let decision = plan(repository, keep, origin, &progress)?;
-    for name in decision.taken_over {
+    for name in decision.promoted {
         progress();
         match repository.promote_to_tiered(&name) {
-            Ok(()) => pruned.taken_over.push(name),
+            Ok(()) => pruned.promoted.push(name),
             Err(error) => pruned.failed.push(error.to_string()),
         }
     }
@@ -142,16 +151,14 @@ fn plan(
     let mut decision = plan_among(repository, &local, keep, origin, progress)?;
     if !imported.is_empty() {
         let is_imported = |name: &String| imported.iter().any(|entry| entry.name == *name);
-        let RetentionDecision {
-            removals,
-            taken_over,
-        } = plan_among(repository, &all, keep, origin, progress)?;
+        let RetentionDecision { removals, promoted } =
+            plan_among(repository, &all, keep, origin, progress)?;
         decision
             .removals
             .extend(removals.into_iter().filter(|one| is_imported(&one.name)));
         decision
-            .taken_over
-            .extend(taken_over.into_iter().filter(is_imported));
+            .promoted
+            .extend(promoted.into_iter().filter(is_imported));
     }
     Ok(decision)
 }
@@ -180,7 +187,7 @@ fn plan_among(
     }
     Ok(RetentionDecision {
         removals,
-        taken_over: Vec::new(),
+        promoted: Vec::new(),
     })
 }
 
@@ -223,7 +230,7 @@ pub fn prune_flawed(
 pub fn plan_forget(
     repository: &Repository,
     name: &str,
-) -> Result<Result<Vec<BackupRemoval>, ForgetError>, RepositoryError> {
+) -> Result<Result<Vec<BackupRemoval>, ForgetClusterError>, RepositoryError> {
     let candidates = repository.candidates_local_newest(&repository.entries()?, &|| ());
     Ok(select_to_forget(&candidates, name))
 }
@@ -265,7 +272,7 @@ pub fn tiered_retention_cost(
     entries: &[RepositoryEntry],
     origin: &str,
     space: FilesystemSpace,
-) -> TierCost {
+) -> TieredBackupCost {
     // One backup is too small a sample: it may share no pages because its base was corrupt.
     const NEWEST: usize = 3;
     let is_own = |entry: &&RepositoryEntry| {
@@ -282,9 +289,9 @@ pub fn tiered_retention_cost(
         record.is_some_and(|record| record.shares_pages_with.is_some())
     };
     if newest.any(shares_pages) {
-        return TierCost::SharedPages;
+        return TieredBackupCost::SharedPages;
     }
-    TierCost::WholeBackups {
+    TieredBackupCost::FullBackups {
         fitting: space.tier_capacity(largest.unwrap_or_default()),
     }
 }
@@ -293,7 +300,7 @@ pub fn tiered_retention_cost(
 #[derive(Default)]
 struct SpaceAccumulator {
     names: Vec<String>,
-    space: CombinedUsage,
+    space: DiskUsageAccumulator,
 }
 
 impl SpaceAccumulator {

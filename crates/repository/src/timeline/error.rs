@@ -2,7 +2,7 @@
 
 use crate::change_log::ChangeLogError;
 use crate::directory::RepositoryError;
-use change_log::IndexedSegmentError;
+use change_log::MultiSegmentError;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -12,5 +12,5 @@ pub enum TimelineError {
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
     #[error("cannot use the change log: {0}")]
-    Damaged(#[from] IndexedSegmentError),
+    Damaged(#[from] MultiSegmentError),
 }

@@ -1,8 +1,8 @@
 //! Defines cluster incarnations, their backups, and points in time within them.
 
-use change_log::RevisionMark;
+use change_log::TimestampedRevision;
 use jiff::Timestamp;
-use policy::metadata::ClusterMetadata;
+use policy::metadata::KubernetesClusterIdentity;
 use std::fmt;
 use std::path::PathBuf;
 use text::escape::counted;
@@ -11,7 +11,7 @@ use text::escape::counted;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimelinePoint {
     /// The incarnation, as numbered by the timeline.
-    pub life: usize,
+    pub incarnation: usize,
     /// The last revision whose changes are all included.
     pub revision: i64,
     /// The last time at which the cluster is known to have been in this state.
@@ -22,24 +22,24 @@ pub struct TimelinePoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimelineBackup {
     pub path: PathBuf,
-    pub life: usize,
+    pub incarnation: usize,
     pub revision: i64,
     /// When its snapshot was taken.
     pub at: Timestamp,
     pub(super) cluster_id: u64,
     /// The backup's sequence number in the repository.
-    pub(super) order: u64,
+    pub(super) sequence: u64,
     pub(super) is_secondary: bool,
     /// Details that help the user recognize the cluster.
-    pub(super) cluster: Option<ClusterMetadata>,
+    pub(super) cluster: Option<KubernetesClusterIdentity>,
     pub(super) keys: u64,
     /// When its incarnation began, if the metadata records that.
-    pub(super) began: Option<Timestamp>,
+    pub(super) started_at: Option<Timestamp>,
 }
 
 impl TimelineBackup {
-    pub fn mark(&self) -> RevisionMark {
-        RevisionMark {
+    pub fn mark(&self) -> TimestampedRevision {
+        TimestampedRevision {
             revision: self.revision,
             at: self.at,
         }
@@ -75,8 +75,8 @@ fn format_date(at: Timestamp) -> String {
 fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn display_shows_creation_key_count_and_end() {
-        let mut life = IncarnationSpan {
+        let mut incarnation = IncarnationSpan {
             is_running: false,
             since: "2026-06-01T00:00:00Z".parse().unwrap(),
             until: "2026-06-12T14:05:59Z".parse().unwrap(),
@@ -117,12 +117,16 @@ mod tests {
             newest: None,
         };
         assert_eq!(
-            life.to_string(),
+            incarnation.to_string(),
             "cluster created 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC"
         );
-        (life.created_at, life.keys, life.is_running) = (None, Some(1_000_000), true);
+        (
+            incarnation.created_at,
+            incarnation.keys,
+            incarnation.is_running,
+        ) = (None, Some(1_000_000), true);
         assert_eq!(
-            life.to_string(),
+            incarnation.to_string(),
             "cluster first seen 1 June 2026, 1,000,000 keys, running"
         );
     }

@@ -5,20 +5,20 @@
 //! often stays the same and revisions can repeat, so every backup, segment and [`TimelinePoint`] belongs
 //! to an incarnation.
 //!
-//! - `sources`: builds the [`Timeline`] from a repository.
-//! - `segment_links`: matches segments to the incarnations of backups.
+//! - `load`: builds the [`Timeline`] from a repository.
+//! - `incarnation_matching`: matches segments to the incarnations of backups.
 //! - `incarnation`: the data types and their display.
-//! - [`time_lookup`], [`exact_time`]: resolve timestamps and revisions.
+//! - [`time_lookup`], [`object_timestamps`]: resolve timestamps and revisions.
 
 mod error;
-pub mod exact_time;
 mod incarnation;
-mod segment_links;
-mod sources;
+mod incarnation_matching;
+mod load;
+pub mod object_timestamps;
 pub mod time_lookup;
 
 pub use error::TimelineError;
 pub use time_lookup::UnknownStateReason;
 
 pub use incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
-pub use sources::Timeline;
+pub use load::Timeline;

@@ -1,10 +1,10 @@
 //! Resolves a timestamp or a revision to a point in time of the cluster.
 
 use super::error::TimelineError;
-use super::exact_time::last_change_until;
+use super::object_timestamps::last_change_until;
 use crate::timeline::incarnation::{TimelineBackup, TimelinePoint};
-use crate::timeline::sources::Timeline;
-use change_log::{IncarnationId, LogHistory, RevisionMark, SegmentName};
+use crate::timeline::load::Timeline;
+use change_log::{IncarnationId, LogHistory, SegmentName, TimestampedRevision};
 use jiff::{SignedDuration, Timestamp};
 
 /// The resolution of timestamps in the change log.
@@ -13,7 +13,7 @@ const SECOND: SignedDuration = SignedDuration::from_secs(1);
 /// The result of resolving a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeLookup {
-    Is(TimelinePoint),
+    Found(TimelinePoint),
     /// The last known point in time before the timestamp. Later changes are unrecorded.
     After(TimelinePoint, UnknownStateReason),
     /// The timestamp precedes all backups and the change log.
@@ -38,7 +38,7 @@ pub enum UnknownStateReason {
 struct RecordedState {
     at: Timestamp,
     revision: i64,
-    life: usize,
+    incarnation: usize,
     /// The change log's own incarnation. `None` for a backup.
     in_log: Option<IncarnationId>,
 }
@@ -48,7 +48,7 @@ impl RecordedState {
         RecordedState {
             at: backup.at,
             revision: backup.revision,
-            life: backup.life,
+            incarnation: backup.incarnation,
             in_log: None,
         }
     }
@@ -57,7 +57,7 @@ impl RecordedState {
     /// and only the change log can tell them apart.
     fn shares_history_with(&self, other: &RecordedState) -> bool {
         let in_log = self.in_log.zip(other.in_log);
-        self.life == other.life && in_log.is_none_or(|(own, other)| own == other)
+        self.incarnation == other.incarnation && in_log.is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -71,57 +71,63 @@ impl Timeline {
         // If the clock was set back and the time occurred twice, use the later occurrence.
         let mut segments = self.segments.iter().rev();
         let segment = segments.find(|(name, _)| name.since <= time);
-        if let Some((name, life)) = segment.filter(|(name, _)| time < name.until) {
-            return Ok(TimeLookup::Is(
-                self.resolve_in_segment(name, *life, time, prefixes)?,
-            ));
+        if let Some((name, incarnation)) = segment.filter(|(name, _)| time < name.until) {
+            return Ok(TimeLookup::Found(self.resolve_in_segment(
+                name,
+                *incarnation,
+                time,
+                prefixes,
+            )?));
         }
-        let logged = segment.map(|(name, life)| RecordedState {
+        let logged = segment.map(|(name, incarnation)| RecordedState {
             at: name.until,
             revision: name.to.last_complete_revision(),
-            life: *life,
-            in_log: Some(name.life),
+            incarnation: *incarnation,
+            in_log: Some(name.incarnation),
         });
         let backup = self.backups.iter().rfind(|backup| backup.at <= time);
         let backup = backup.map(RecordedState::from_backup);
-        let seen = [logged, backup].into_iter().flatten();
+        let states = [logged, backup].into_iter().flatten();
         // A backup and a segment can have the same time, because the log is also read from backups.
-        let Some(last) = seen.max_by_key(|sight| (sight.at, sight.revision)) else {
+        let Some(last) = states.max_by_key(|state| (state.at, state.revision)) else {
             let first = self.next_after(Timestamp::MIN).map(|next| next.at);
             return Ok(TimeLookup::Earlier { first });
         };
-        let moment = |at| TimelinePoint {
-            life: last.life,
+        let point = |at| TimelinePoint {
+            incarnation: last.incarnation,
             revision: last.revision,
             at,
         };
         if time.duration_since(last.at) < SECOND {
-            return Ok(TimeLookup::Is(moment(last.at)));
+            return Ok(TimeLookup::Found(point(last.at)));
         }
-        let why = match self.next_after(time) {
+        let reason = match self.next_after(time) {
             None => UnknownStateReason::NotYet,
             Some(next) if !next.shares_history_with(&last) => UnknownStateReason::Reset,
             // Nothing changed in between, or the log has every change. The log of an empty etcd
             // starts before the first revision.
             Some(next) if next.revision <= last.revision => {
-                return Ok(TimeLookup::Is(moment(time)));
+                return Ok(TimeLookup::Found(point(time)));
             }
             Some(_) => UnknownStateReason::Gap,
         };
-        Ok(TimeLookup::After(moment(last.at), why))
+        Ok(TimeLookup::After(point(last.at), reason))
     }
 
     /// Returns the first recorded state after `time`.
     fn next_after(&self, time: Timestamp) -> Option<RecordedState> {
-        let logged = self.segments.iter().map(|(name, life)| RecordedState {
-            at: name.since,
-            revision: name.after.main(),
-            life: *life,
-            in_log: Some(name.life),
-        });
+        let logged = self
+            .segments
+            .iter()
+            .map(|(name, incarnation)| RecordedState {
+                at: name.since,
+                revision: name.after.main(),
+                incarnation: *incarnation,
+                in_log: Some(name.incarnation),
+            });
         let backups = self.backups.iter().map(RecordedState::from_backup);
-        let later = logged.chain(backups).filter(|sight| sight.at > time);
-        later.min_by_key(|sight| (sight.at, sight.revision))
+        let later = logged.chain(backups).filter(|state| state.at > time);
+        later.min_by_key(|state| (state.at, state.revision))
     }
 
     /// Resolves a timestamp inside a segment. Between two reads of the change log, backups and the
@@ -129,24 +135,24 @@ impl Timeline {
     fn resolve_in_segment(
         &self,
         segment: &SegmentName,
-        life: usize,
+        incarnation: usize,
         time: Timestamp,
         prefixes: &[Vec<u8>],
     ) -> Result<TimelinePoint, TimelineError> {
         let history = LogHistory::new(vec![self.log.segment(segment)?]);
         let around = history.marks_around_time(time);
-        let begin = RevisionMark {
+        let begin = TimestampedRevision {
             revision: segment.after.main(),
             at: segment.since,
         };
-        let end = RevisionMark {
+        let end = TimestampedRevision {
             revision: segment.to.last_complete_revision(),
             at: segment.until,
         };
         let (mut after, mut until) = (around.after.unwrap_or(begin), around.until.unwrap_or(end));
         let between =
-            |mark: &RevisionMark| (after.revision..=until.revision).contains(&mark.revision);
-        let marks = self.backups_in(life).map(TimelineBackup::mark);
+            |mark: &TimestampedRevision| (after.revision..=until.revision).contains(&mark.revision);
+        let marks = self.backups_in(incarnation).map(TimelineBackup::mark);
         let (before, later): (Vec<_>, Vec<_>) =
             marks.filter(between).partition(|mark| mark.at <= time);
         after = before.into_iter().chain([after]).max().unwrap_or(after);
@@ -158,7 +164,7 @@ impl Timeline {
         };
         let last = exact.unwrap_or(after);
         Ok(TimelinePoint {
-            life,
+            incarnation,
             revision: last.revision,
             at: last.at.max(after.at),
         })
@@ -168,14 +174,18 @@ impl Timeline {
     /// reached it.
     pub fn at_revision(
         &self,
-        life: usize,
+        incarnation: usize,
         revision: i64,
     ) -> Result<Option<TimelinePoint>, TimelineError> {
-        let of_life = || self.segments.iter().filter(|(_, of)| *of == life);
-        let mut segments = of_life().rev();
+        let own_segments = || {
+            self.segments
+                .iter()
+                .filter(|(_, owner)| *owner == incarnation)
+        };
+        let mut segments = own_segments().rev();
         let segment =
             segments.find(|(name, _)| (name.after.main()..=name.to.main()).contains(&revision));
-        let backups = || self.backups_in(life);
+        let backups = || self.backups_in(incarnation);
         if let Some((name, _)) = segment {
             let history = LogHistory::new(vec![self.log.segment(name)?]);
             let around = history.marks_around_revision(revision);
@@ -189,26 +199,37 @@ impl Timeline {
             };
             let at = known.map(|known| known.at).into_iter();
             let at = at.chain([mark.map_or(name.since, |mark| mark.at)]).max();
-            return Ok(at.map(|at| TimelinePoint { life, revision, at }));
+            return Ok(at.map(|at| TimelinePoint {
+                incarnation,
+                revision,
+                at,
+            }));
         }
         let newest = backups().map(|backup| backup.revision).max();
         let before = backups().filter(|backup| backup.revision <= revision);
         let before = before.max_by_key(|backup| (backup.revision, backup.at));
         let before = before.filter(|_| newest.is_some_and(|newest| newest >= revision));
         Ok(before.map(|before| TimelinePoint {
-            life,
+            incarnation,
             revision,
             at: before.at,
         }))
     }
 
     /// Returns the newest known point in time of an incarnation.
-    pub fn newest_point(&self, life: usize) -> Option<TimelinePoint> {
-        let backups = self.backups_in(life);
+    pub fn newest_point(&self, incarnation: usize) -> Option<TimelinePoint> {
+        let backups = self.backups_in(incarnation);
         let backups = backups.map(|backup| (backup.revision, backup.at));
-        let segments = self.segments.iter().filter(|(_, of)| *of == life);
+        let segments = self
+            .segments
+            .iter()
+            .filter(|(_, owner)| *owner == incarnation);
         let segments = segments.map(|(name, _)| (name.to.last_complete_revision(), name.until));
         let (revision, at) = backups.chain(segments).max()?;
-        Some(TimelinePoint { life, revision, at })
+        Some(TimelinePoint {
+            incarnation,
+            revision,
+            at,
+        })
     }
 }

@@ -10,15 +10,15 @@ use text::size::mib;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
-    #[error("backup {name:?} not found in {root}; available backups: {there}")]
+    #[error("backup {name:?} not found in {root}; available backups: {available}")]
     NoBackup {
         root: PathBuf,
         name: String,
         /// The names of the available backups.
-        there: String,
+        available: String,
     },
     #[error("no verified backup in {root}")]
-    NoneProven { root: PathBuf },
+    NoneVerified { root: PathBuf },
     #[error(
         "{root} contains no verified backup taken by this node, only imported backups: \
          {imported}. Take a backup first. If you moved the backups from another directory, also \
@@ -35,23 +35,23 @@ pub enum TransferError {
     Broken(String),
     /// The received data ended too early: the connection broke, or the sender stopped.
     #[error("the received backup is incomplete: {0}")]
-    Cut(String),
-    #[error("{place} already exists; remove it or choose another directory with --to")]
-    There { place: PathBuf },
+    Truncated(String),
+    #[error("{path} already exists; remove it or choose another directory with --to")]
+    AlreadyExists { path: PathBuf },
     #[error(
-        "not enough space in {place}: {} free, but {file} needs {}; choose another \
+        "not enough space in {path}: {} free, but {file} needs {}; choose another \
          directory with --to", mib(*.free_bytes), mib(*.size_bytes)
     )]
-    Short {
-        place: PathBuf,
+    NoSpace {
+        path: PathBuf,
         file: String,
         size_bytes: u64,
         free_bytes: u64,
     },
-    #[error("cannot {what} {path}: {source}")]
+    #[error("cannot {operation} {path}: {source}")]
     Write {
         /// The operation as a verb, such as `create`.
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         source: io::Error,
     },
@@ -60,9 +60,9 @@ pub enum TransferError {
 }
 
 impl TransferError {
-    pub(super) fn write(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn write(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| TransferError::Write {
-            what,
+            operation,
             path: path.into(),
             source,
         }

@@ -1,7 +1,7 @@
 //! Stages a received backup until it is verified and published.
 
 use super::error::TransferError;
-use crate::directory::names::{METADATA_FILE, snapshot_file};
+use crate::directory::file_names::{METADATA_FILE, snapshot_file};
 use crate::directory::parse_backup_time;
 use crate::directory::{FilesystemSpace, Repository, StagingDir};
 use crate::verify::report::VerifyReport;
@@ -29,11 +29,11 @@ impl IncomingBackup {
                 "{name:?} is not a valid backup name"
             )));
         }
-        let place = dir.join(name);
-        if place.symlink_metadata().is_ok() {
-            return Err(TransferError::There { place });
+        let target = dir.join(name);
+        if target.symlink_metadata().is_ok() {
+            return Err(TransferError::AlreadyExists { path: target });
         }
-        let staging = StagingDir::beside(&place, name)?;
+        let staging = StagingDir::next_to(&target, name)?;
         Ok(IncomingBackup { record, staging })
     }
 
@@ -77,9 +77,9 @@ impl IncomingBackup {
         monitor: &dyn ProgressMonitor,
     ) -> Result<(PathBuf, VerifyReport), TransferError> {
         let report = verify_new(self.staging.dir(), monitor)?;
-        let place = self.staging.final_path().to_path_buf();
+        let target = self.staging.final_path().to_path_buf();
         if report.ok {
-            if let Some(dir) = place.parent().filter(|_| !self.staging.is_in_repository()) {
+            if let Some(dir) = target.parent().filter(|_| !self.staging.is_in_repository()) {
                 let sequence = sequence_among(dir, self.name(), self.record.sequence);
                 if sequence != self.record.sequence {
                     self.set_sequence(sequence)?;
@@ -87,21 +87,21 @@ impl IncomingBackup {
             }
             self.staging.publish()?;
         }
-        Ok((place, report))
+        Ok((target, report))
     }
 }
 
 /// Returns a sequence number that sorts the backup after the older ones in `dir`. Its own number
 /// may come from a lost directory and could make an old backup the latest.
 fn sequence_among(dir: &Path, name: &str, own: u64) -> u64 {
-    let entries = Repository::open(dir).and_then(|there| there.entries());
+    let entries = Repository::open(dir).and_then(|existing| existing.entries());
     let entries = entries.unwrap_or_default();
-    let there = entries
+    let existing = entries
         .iter()
         .filter_map(|entry| Some((entry.metadata()?.sequence, entry.name.as_str())));
     // Equal sequence numbers are ordered by name.
-    let older = there.clone().filter(|(_, other)| *other < name).max();
-    let next = older.or_else(|| there.min());
+    let older = existing.clone().filter(|(_, other)| *other < name).max();
+    let next = older.or_else(|| existing.min());
     next.map_or(own, |(sequence, _)| sequence)
 }
 
@@ -124,21 +124,21 @@ impl IncomingBackup {
         if size_bytes <= free_bytes {
             return Ok(());
         }
-        let place = self.staging.final_path();
-        Err(TransferError::Short {
-            place: place.parent().unwrap_or(place).into(),
+        let target = self.staging.final_path();
+        Err(TransferError::NoSpace {
+            path: target.parent().unwrap_or(target).into(),
             file: file.into(),
             size_bytes,
             free_bytes,
         })
     }
 
-    /// Copies `input` to a staged file and to `also`, and returns the number of bytes.
+    /// Copies `input` to a staged file and to `tee`, and returns the number of bytes.
     pub(super) fn copy(
         &self,
         file: &str,
         input: &mut impl Read,
-        also: &mut impl Write,
+        tee: &mut impl Write,
         monitor: &dyn ProgressMonitor,
     ) -> Result<u64, TransferError> {
         let path = self.staging.path(file);
@@ -151,9 +151,9 @@ impl IncomingBackup {
                 Ok(count) => count,
                 Err(error) => return Err(TransferError::Broken(format!("{file}: {error}"))),
             };
-            let piece = chunk.get(..count).unwrap_or_default();
-            durable_file::append(&mut out, piece)
-                .and_then(|()| also.write_all(piece))
+            let data = chunk.get(..count).unwrap_or_default();
+            durable_file::append(&mut out, data)
+                .and_then(|()| tee.write_all(data))
                 .map_err(TransferError::write("write", &path))?;
             bytes += count as u64;
             if monitor.advance(count as u64).is_break() {

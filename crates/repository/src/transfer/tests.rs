@@ -15,14 +15,14 @@ fn verify_on_faulty_disk(disk: &FaultyDisk, damaged: usize) -> VerifyReport {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lifeboat/tests/released");
     let read = |file: &str| std::fs::read(released.join("version-2").join(NAME).join(file));
     let record = BackupMetadata::from_json(&read("backup.json").unwrap()).unwrap();
-    let arrived = IncomingBackup::begin(disk.path(), NAME, record).unwrap();
-    for file in arrived.record.sha256.keys() {
-        durable_file::write(&arrived.path(file).unwrap(), &read(file).unwrap()).unwrap();
+    let incoming = IncomingBackup::begin(disk.path(), NAME, record).unwrap();
+    for file in incoming.record.sha256.keys() {
+        durable_file::write(&incoming.path(file).unwrap(), &read(file).unwrap()).unwrap();
     }
-    arrived.write_metadata().unwrap();
-    let snapshot = arrived.path(&format!("snapshot_{NAME}.db")).unwrap();
+    incoming.write_metadata().unwrap();
+    let snapshot = incoming.path(&format!("snapshot_{NAME}.db")).unwrap();
     assert_eq!(disk.corrupt(&snapshot, 0, damaged), damaged);
-    arrived.verify_and_publish(&NoopMonitor).unwrap().1
+    incoming.verify_and_publish(&NoopMonitor).unwrap().1
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::directory::{MAX_METADATA_BYTES, StoredBackup};
 use crate::verify::report::VerifyCheck;
 use disk::regular_file::{RegularFile, read_small};
 use etcd_file::ReadAt;
-use etcd_file::snapshot_file::{self, Trailer};
+use etcd_file::snapshot_trailer::{self, SnapshotTrailer};
 use policy::metadata::Level;
 use ring::digest::{Context, SHA256};
 use std::io::{self, Write};
@@ -23,15 +23,15 @@ pub(super) fn check_blocks(
     file: &RegularFile,
     dir: &Path,
     snapshot: &Path,
-    are_whole: impl FnOnce(&block_hashes::BlockHashes<'_>) -> bool,
+    are_intact: impl FnOnce(&block_hashes::BlockHashes<'_>) -> bool,
 ) -> Option<VerifyCheck> {
     let start = Instant::now();
     let backup = StoredBackup::read(dir, &parse_backup_name(snapshot)).ok()?;
     let hashes = backup.block_hashes().ok()?;
     let hashes = block_hashes::BlockHashes::parse(&hashes).ok()?;
-    let is_proven = backup.record.verified.contains(&Level::Trailer);
+    let is_verified = backup.record.verified.contains(&Level::Trailer);
     let sha256 = backup.record.sha256.get(&file_name(snapshot))?;
-    if !is_proven || hashes.total_bytes() != file.size_bytes() || !are_whole(&hashes) {
+    if !is_verified || hashes.total_bytes() != file.size_bytes() || !are_intact(&hashes) {
         return None;
     }
     let detail = format!("all block hashes match; SHA-256 {sha256}");
@@ -45,33 +45,33 @@ fn file_name(path: &Path) -> String {
 
 pub(super) fn check_trailer(
     file: &dyn ReadAt,
-    trailer: Trailer,
+    trailer: SnapshotTrailer,
     is_optional: bool,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> VerifyCheck {
     let start = Instant::now();
     let data_bytes = match trailer {
-        Trailer::Present { data_bytes } => data_bytes,
-        Trailer::Absent if is_optional => {
+        SnapshotTrailer::Present { data_bytes } => data_bytes,
+        SnapshotTrailer::Absent if is_optional => {
             let detail = "cannot verify that the file is complete: it has no SHA-256 trailer. \
                  This is normal for a database file copied from a stopped member. If the file is \
                  a snapshot, it has been truncated";
             return VerifyCheck::new(TRAILER, None, detail, start);
         }
-        Trailer::Absent => {
+        SnapshotTrailer::Absent => {
             let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot. If it \
                 is a database file from a stopped member, use --level content";
             return VerifyCheck::new(TRAILER, Some(false), detail, start);
         }
-        Trailer::Misplaced { odd_bytes } => {
+        SnapshotTrailer::Misplaced { trailer_bytes } => {
             let detail = format!(
-                "invalid SHA-256 trailer: expected 32 bytes, found {odd_bytes}; the file is \
+                "invalid SHA-256 trailer: expected 32 bytes, found {trailer_bytes}; the file is \
                  truncated or has extra data at the end"
             );
             return VerifyCheck::new(TRAILER, Some(false), detail, start);
         }
     };
-    match snapshot_file::digests(file, data_bytes, progress) {
+    match snapshot_trailer::digests(file, data_bytes, progress) {
         Ok(digests) if digests.stored == digests.computed => {
             let detail = format!("SHA-256 {}", hex(&digests.computed));
             VerifyCheck::new(TRAILER, Some(true), detail, start)
@@ -96,9 +96,9 @@ pub(super) fn describe_corrupt_blocks(file: &RegularFile, dir: &Path) -> Vec<Str
     let Ok(hashes) = read_small(&dir.join(block_hashes::FILE), max_bytes) else {
         return Vec::new();
     };
-    let mut go_on = |_| ControlFlow::Continue(());
-    match block_hashes::find_corrupt_blocks(file, &hashes, REPORTED, &mut go_on) {
-        Ok(places) => places.iter().map(block_hashes::describe_mismatch).collect(),
+    let mut progress = |_| ControlFlow::Continue(());
+    match block_hashes::find_corrupt_blocks(file, &hashes, REPORTED, &mut progress) {
+        Ok(ranges) => ranges.iter().map(block_hashes::describe_mismatch).collect(),
         Err(problem) => vec![problem.0],
     }
 }

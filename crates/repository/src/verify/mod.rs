@@ -1,16 +1,16 @@
 //! Verifies that snapshots and backups are intact.
 //!
 //! - [`snapshot`]: runs all checks of a file or a backup, using [`checksums`] and
-//!   [`hash_comparison`].
-//! - [`report`], [`snapshot_facts`]: the results, for output and for the metadata.
-//! - [`archives`]: extracts compressed snapshots.
+//!   [`hashkv_comparison`].
+//! - [`report`], [`snapshot_metadata`]: the results, for output and for the metadata.
+//! - [`extract_snapshot`]: extracts compressed snapshots.
 //! - [`scrub`]: rereads and repairs retained backups.
 
-pub mod archives;
 pub mod checksums;
-pub mod hash_comparison;
+pub mod extract_snapshot;
+pub mod hashkv_comparison;
 pub mod report;
 pub mod scrub;
 pub mod snapshot;
-pub mod snapshot_facts;
+pub mod snapshot_metadata;
 pub(crate) mod zip;

@@ -13,7 +13,7 @@ use crate::directory::{Repository, RepositoryError, StoredBackup};
 use crate::verify::snapshot::verify_additional_files;
 use disk::direct_read::UncachedFile;
 use disk::durable_file;
-use disk::progress::{ProgressMonitor, SharedMonitor, ThrottledMonitor};
+use disk::progress::{ProgressMonitor, RateLimitingMonitor, SharedMonitor};
 use disk::regular_file::read_small;
 use disk::{DiskHangError, DiskWatchdog};
 use etcd_file::ReadAt;
@@ -39,7 +39,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScrubResult {
-    Whole,
+    Intact,
     /// All corrupt blocks were rewritten.
     Repaired {
         blocks: usize,
@@ -58,7 +58,7 @@ pub enum ScrubError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
-    DiskHangs(#[from] DiskHangError),
+    DiskHang(#[from] DiskHangError),
     #[error("stopped")]
     Stopped,
     #[error("the backup was removed")]
@@ -81,29 +81,27 @@ impl Scrubber {
     /// Returns the backups that are due for a scrub.
     pub async fn due(&self, now: Timestamp) -> Result<ScrubPlan, ScrubError> {
         let repository = self.repository.clone();
-        let listing = move || {
+        let list = move || {
             let backups = scrubbable_backups(&repository)?;
             Ok(plan_scrub(&backups, &read_scrub_times(&repository), now))
         };
-        self.disk
-            .run("reading the backup directory", listing)
-            .await?
+        self.disk.run("reading the backup directory", list).await?
     }
 
     /// Reads a backup at a limited rate and returns any corruption. An unreadable file counts as
     /// corruption, not as an error.
     pub async fn read(&self, name: &str) -> Result<Option<BackupCorruption>, ScrubError> {
         let rate = self.max_bytes_per_s.unwrap_or(BYTES_PER_S).min(BYTES_PER_S);
-        let limited: SharedMonitor =
-            Arc::new(ThrottledMonitor::new(self.monitor.clone(), Some(rate)));
+        let throttled: SharedMonitor =
+            Arc::new(RateLimitingMonitor::new(self.monitor.clone(), Some(rate)));
         let (dir, name) = (self.repository.root().join(name), name.to_string());
-        let reading = move |monitor: &SharedMonitor| match StoredBackup::read(&dir, &name) {
+        let read = move |monitor: &SharedMonitor| match StoredBackup::read(&dir, &name) {
             Ok(backup) => find_corruption(&backup, &**monitor),
             // The backup was removed, or is already listed as unreadable.
             Err(_) => Err(ScrubError::Removed),
         };
         self.disk
-            .run_with_progress("scrubbing a backup", &limited, reading)
+            .run_with_progress("scrubbing a backup", &throttled, read)
             .await?
     }
 
@@ -116,16 +114,16 @@ impl Scrubber {
         now: Timestamp,
     ) -> Result<ScrubResult, ScrubError> {
         let (repository, name) = (self.repository.clone(), name.to_string());
-        let settling = move |monitor: &SharedMonitor| {
-            let found = match damage {
+        let resolve = move |monitor: &SharedMonitor| {
+            let result = match damage {
                 Some(damage) => repair(&repository, &name, damage, &**monitor)?,
                 None => unmark(&repository, &name)?,
             };
             record_scrub_time(&repository, name, now)?;
-            Ok(found)
+            Ok(result)
         };
         self.disk
-            .run_with_progress("repairing a backup", &self.monitor, settling)
+            .run_with_progress("repairing a backup", &self.monitor, resolve)
             .await?
     }
 
@@ -145,7 +143,7 @@ impl Scrubber {
 #[derive(Debug, Clone)]
 pub struct BackupCorruption {
     /// Corrupt byte ranges of the snapshot.
-    places: Vec<Range<u64>>,
+    ranges: Vec<Range<u64>>,
     /// A problem with any other file.
     other: Option<String>,
 }
@@ -182,7 +180,7 @@ fn record_scrub_time(
     times.insert(name, now);
     let names: BTreeSet<_> = scrubbable_backups(repository)?
         .into_iter()
-        .map(|one| one.name)
+        .map(|backup| backup.name)
         .collect();
     times.retain(|name, _| names.contains(name));
     let path = repository.root().join(TIMES_FILE);
@@ -198,7 +196,7 @@ fn find_corruption(
 ) -> Result<Option<BackupCorruption>, ScrubError> {
     let other = |problem: String| {
         Ok(Some(BackupCorruption {
-            places: Vec::new(),
+            ranges: Vec::new(),
             other: Some(problem),
         }))
     };
@@ -211,7 +209,7 @@ fn find_corruption(
         Err(error) => return other(error.to_string()),
     };
     let mut end = None;
-    let places =
+    let ranges =
         block_hashes::find_corrupt_blocks(&file, &hashes, MAX_CORRUPT_BLOCKS, &mut |bytes| {
             if monitor.advance(bytes).is_break() {
                 end = Some(ScrubError::Stopped);
@@ -229,13 +227,13 @@ fn find_corruption(
         return Err(end);
     }
     let damage = BackupCorruption {
-        places: places.unwrap_or_default(),
+        ranges: ranges.unwrap_or_default(),
         other: verify_additional_files(backup).err().map(|error| error.0),
     };
     if is_removed(backup) {
         return Err(ScrubError::Removed);
     }
-    Ok((!damage.places.is_empty() || damage.other.is_some()).then_some(damage))
+    Ok((!damage.ranges.is_empty() || damage.other.is_some()).then_some(damage))
 }
 
 fn is_removed(backup: &StoredBackup) -> bool {
@@ -255,11 +253,11 @@ fn repair(
     };
     let deadline = Instant::now() + REPAIR_TIMEOUT;
     let mut is_stopped = false;
-    let mut may_go_on = || {
+    let mut may_continue = || {
         is_stopped |= monitor.advance(0).is_break();
         !is_stopped && Instant::now() < deadline
     };
-    let mut places = damage.places;
+    let mut ranges = damage.ranges;
     // Check again: the error may have been transient, or caused by a removal that was undone.
     let other = damage
         .other
@@ -269,14 +267,14 @@ fn repair(
         UncachedFile::open(&backup.snapshot()),
     ) && let Ok(hashes) = BlockHashes::parse(&hashes)
     {
-        places.retain(|place| {
-            !may_go_on() || !is_block_intact(&file, place, &hashes, &mut Vec::new())
+        ranges.retain(|range| {
+            !may_continue() || !is_block_intact(&file, range, &hashes, &mut Vec::new())
         });
     }
-    let blocks = places.len();
+    let blocks = ranges.len();
     if blocks == 0 && other.is_none() {
         locked.set_corruption(name, None)?;
-        return Ok(ScrubResult::Whole);
+        return Ok(ScrubResult::Intact);
     }
     let mut from = Vec::new();
     if blocks < MAX_CORRUPT_BLOCKS
@@ -287,18 +285,18 @@ fn repair(
             .iter()
             .filter(|other| other.name != name)
         {
-            let before = places.len();
+            let before = ranges.len();
             if before > 0
                 && copy_blocks(
                     repository,
                     &other.name,
                     &backup,
                     &hashes,
-                    &mut places,
-                    &mut may_go_on,
+                    &mut ranges,
+                    &mut may_continue,
                 )
                 .is_some()
-                && places.len() < before
+                && ranges.len() < before
             {
                 from.push(other.name.clone());
             }
@@ -307,13 +305,13 @@ fn repair(
     if is_stopped {
         return Err(ScrubError::Stopped);
     }
-    if places.is_empty() && other.is_none() {
+    if ranges.is_empty() && other.is_none() {
         locked.set_corruption(name, None)?;
         return Ok(ScrubResult::Repaired { blocks, from });
     }
     let mut problems: Vec<_> = other.into_iter().collect();
-    if let Some(first) = places.first() {
-        let (first, total) = (block_hashes::describe_mismatch(first), places.len());
+    if let Some(first) = ranges.first() {
+        let (first, total) = (block_hashes::describe_mismatch(first), ranges.len());
         problems.push(format!("{first} (total corrupt blocks: {total})"));
     }
     let problem = problems.join("; ");
@@ -321,34 +319,34 @@ fn repair(
     Ok(ScrubResult::Damaged { problem })
 }
 
-/// Rewrites the corrupt blocks that backup `other` also has, and removes from `places` those that
+/// Rewrites the corrupt blocks that backup `other` also has, and removes from `ranges` those that
 /// then read back intact.
 fn copy_blocks(
     repository: &Repository,
     other: &str,
     backup: &StoredBackup,
     hashes: &BlockHashes<'_>,
-    places: &mut Vec<Range<u64>>,
-    may_go_on: &mut dyn FnMut() -> bool,
+    ranges: &mut Vec<Range<u64>>,
+    may_continue: &mut dyn FnMut() -> bool,
 ) -> Option<()> {
     let other = StoredBackup::read(&repository.root().join(other), other).ok()?;
-    let of_other = other.block_hashes().ok()?;
-    let of_other = BlockHashes::parse(&of_other).ok()?;
+    let other_hashes = other.block_hashes().ok()?;
+    let other_hashes = BlockHashes::parse(&other_hashes).ok()?;
     let open = |backup: &StoredBackup| UncachedFile::open(&backup.snapshot()).ok();
     let (source, written) = (open(&other)?, open(backup)?);
     let file = OpenOptions::new().write(true).open(backup.snapshot());
     let file = file.ok()?;
-    places.retain(|place| {
-        let index = place.start / BLOCK_BYTES as u64;
-        let wanted = hashes.block_hash(index);
-        if !may_go_on() || wanted.is_none() || of_other.block_hash(index) != wanted {
+    ranges.retain(|range| {
+        let index = range.start / BLOCK_BYTES as u64;
+        let expected = hashes.block_hash(index);
+        if !may_continue() || expected.is_none() || other_hashes.block_hash(index) != expected {
             return true;
         }
         let mut block = Vec::new();
-        let is_repaired = is_block_intact(&source, place, hashes, &mut block)
-            && durable_file::write_at(&file, &block, place.start).is_ok()
+        let is_repaired = is_block_intact(&source, range, hashes, &mut block)
+            && durable_file::write_at(&file, &block, range.start).is_ok()
             && durable_file::sync(&file).is_ok()
-            && is_block_intact(&written, place, hashes, &mut block);
+            && is_block_intact(&written, range, hashes, &mut block);
         !is_repaired
     });
     Some(())
@@ -357,17 +355,17 @@ fn copy_blocks(
 /// Reads a block from the disk into `block` and returns whether its hash matches.
 fn is_block_intact(
     file: &UncachedFile,
-    place: &Range<u64>,
+    range: &Range<u64>,
     hashes: &BlockHashes<'_>,
     block: &mut Vec<u8>,
 ) -> bool {
     block.resize(
-        usize::try_from(place.end - place.start).unwrap_or_default(),
+        usize::try_from(range.end - range.start).unwrap_or_default(),
         0,
     );
-    let wanted = hashes.block_hash(place.start / BLOCK_BYTES as u64);
-    let read = file.read_exact_at(block, place.start);
-    read.is_ok() && Some(*blake3::hash(block).as_bytes()) == wanted
+    let expected = hashes.block_hash(range.start / BLOCK_BYTES as u64);
+    let read = file.read_exact_at(block, range.start);
+    read.is_ok() && Some(*blake3::hash(block).as_bytes()) == expected
 }
 
 /// Clears the corruption mark of a backup that was found intact.
@@ -376,5 +374,5 @@ fn unmark(repository: &Repository, name: &str) -> Result<ScrubResult, ScrubError
     if backup.is_ok_and(|backup| backup.record.damage.is_some()) {
         repository.lock()?.set_corruption(name, None)?;
     }
-    Ok(ScrubResult::Whole)
+    Ok(ScrubResult::Intact)
 }

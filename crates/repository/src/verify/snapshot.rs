@@ -4,28 +4,28 @@
 //! all pages, `content` reads all records, and `member` compares HashKV with a live member.
 
 use crate::directory::block_hashes;
-use crate::directory::names::METADATA_FILE;
+use crate::directory::file_names::METADATA_FILE;
 use crate::directory::{BackupFileError, StoredBackup};
-use crate::verify::archives::open_snapshot;
 pub(crate) use crate::verify::checksums::parse_backup_name;
 use crate::verify::checksums::{
     HashingWriter, TRAILER, check_blocks, check_trailer, describe_corrupt_blocks,
 };
-use crate::verify::hash_comparison;
-use crate::verify::hash_comparison::HashComparison;
+use crate::verify::extract_snapshot::open_snapshot;
+use crate::verify::hashkv_comparison;
+use crate::verify::hashkv_comparison::HashKvComparison;
 pub use crate::verify::report::{SnapshotDetails, VerifyCheck, VerifyReport};
-use crate::verify::snapshot_facts::snapshot_metadata;
+use crate::verify::snapshot_metadata::snapshot_metadata;
 use disk::direct_read::UncachedFile;
 use disk::progress::{ProgressMonitor, run_concurrently};
 use disk::regular_file::{FileOpenError, RegularFile};
 use disk::scratch_file;
 use etcd_client::{ConnectionConfig, MemberClient};
 use etcd_file::bolt::BoltFile;
-use etcd_file::check::{CheckReport, FileOrigin};
+use etcd_file::check::{CheckReport, DatabaseFileKind};
 use etcd_file::finding::{Finding, Findings, Severity};
 use etcd_file::mvcc::ContentSummary;
-use etcd_file::snapshot_file::Trailer;
-use etcd_file::{FilePrefix, ReadAt};
+use etcd_file::snapshot_trailer::SnapshotTrailer;
+use etcd_file::{LengthLimitedFile, ReadAt};
 use policy::metadata::SnapshotMetadata;
 use rustix::fs::Advice;
 use std::io;
@@ -150,38 +150,38 @@ impl Verification {
             opened => opened?,
         };
         // The page cache can hide corruption on the disk.
-        let forget = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap_or(());
+        let evict = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap_or(());
         let on_disk = (age == FileAge::New).then(|| UncachedFile::open(&path));
         let on_disk = on_disk.transpose()?;
         if given_dir && on_disk.is_none() {
-            forget();
+            evict();
         }
-        let trailer = Trailer::from_file_size(file.size_bytes());
+        let trailer = SnapshotTrailer::from_file_size(file.size_bytes());
         let (data_bytes, origin) = match trailer {
-            Trailer::Present { data_bytes } => (data_bytes, FileOrigin::Snapshot),
-            _ => (file.size_bytes(), FileOrigin::Database),
+            SnapshotTrailer::Present { data_bytes } => (data_bytes, DatabaseFileKind::Snapshot),
+            _ => (file.size_bytes(), DatabaseFileKind::Database),
         };
         let dir = path.parent().filter(|_| given_dir);
         let check_bytes = |progress: &mut dyn FnMut(u64) -> ControlFlow<()>| {
             let on_disk = on_disk;
-            let are_whole = |hashes: &block_hashes::BlockHashes<'_>| match &on_disk {
+            let are_intact = |hashes: &block_hashes::BlockHashes<'_>| match &on_disk {
                 Some(on_disk) => block_hashes::all_blocks_intact(on_disk, hashes, progress),
                 None => matches!(
                     block_hashes::first_difference(&file, hashes, progress),
                     Ok(None)
                 ),
             };
-            let unchanged = dir.and_then(|dir| check_blocks(&file, dir, &path, are_whole));
+            let unchanged = dir.and_then(|dir| check_blocks(&file, dir, &path, are_intact));
             let bytes = on_disk.as_ref().map_or(&file as &dyn ReadAt, |file| file);
             unchanged.unwrap_or_else(|| {
                 check_trailer(bytes, trailer, options.trailer_optional, progress)
             })
         };
-        let mut of_database = Vec::new();
+        let mut db_checks = Vec::new();
         let (check, checked) = if options.level >= VerifyLevel::Structure {
-            let data = FilePrefix::new(&file, data_bytes);
+            let data = LengthLimitedFile::new(&file, data_bytes);
             let checking = |monitor: &dyn ProgressMonitor| {
-                check_database(&data, origin, options, monitor, &mut of_database)
+                check_database(&data, origin, options, monitor, &mut db_checks)
             };
             run_concurrently(monitor, check_bytes, checking)
         } else {
@@ -192,14 +192,14 @@ impl Verification {
         let mut backup = None;
         if let Some(dir) = dir {
             if let Some(check) = checks.first_mut().filter(|check| check.ok == Some(false)) {
-                forget();
+                evict();
                 check.errors.extend(describe_corrupt_blocks(&file, dir));
             }
             let (check, found) = check_files(dir, &path);
             checks.extend(check);
             backup = found;
         }
-        checks.append(&mut of_database);
+        checks.append(&mut db_checks);
         let summary = checked
             .as_ref()
             .and_then(|checked| checked.summary.as_ref());
@@ -231,7 +231,7 @@ impl Verification {
         let check = match self.summary() {
             None => VerifyCheck::new(MEMBER, None, PAGES_CORRUPT, start),
             Some(summary) => {
-                let data = FilePrefix::new(&self.file, self.data_bytes);
+                let data = LengthLimitedFile::new(&self.file, self.data_bytes);
                 check_member(&data, summary, connection, monitor, start).await
             }
         };
@@ -240,7 +240,7 @@ impl Verification {
 
     fn report(mut self) -> VerifyReport {
         // A member commits several times a second, so the mtime alone may miss the last commit.
-        let data = FilePrefix::new(&self.file, self.data_bytes);
+        let data = LengthLimitedFile::new(&self.file, self.data_bytes);
         let meta = BoltFile::open(&data).ok().map(|bolt| *bolt.meta());
         let checked = self.checked.as_ref();
         let committed = checked.is_some_and(|checked| checked.meta != meta);
@@ -395,16 +395,16 @@ fn compare_with_metadata(
     found: &SnapshotMetadata,
     check: &mut VerifyCheck,
 ) {
-    let fields = |of: &SnapshotMetadata| {
-        let index = of.consistent_index.map(|index| index.to_string());
+    let fields = |metadata: &SnapshotMetadata| {
+        let index = metadata.consistent_index.map(|index| index.to_string());
         [
-            ("hash", of.hash.clone()),
-            ("revision", of.revision.to_string()),
-            ("compact revision", of.compact_revision.to_string()),
+            ("hash", metadata.hash.clone()),
+            ("revision", metadata.revision.to_string()),
+            ("compact revision", metadata.compact_revision.to_string()),
             ("consistent index", index.unwrap_or("none".into())),
-            ("keys", of.total_keys.to_string()),
-            ("records", of.records.to_string()),
-            ("size", of.size_bytes.to_string()),
+            ("keys", metadata.total_keys.to_string()),
+            ("records", metadata.records.to_string()),
+            ("size", metadata.size_bytes.to_string()),
         ]
     };
     for ((name, recorded), (_, found)) in fields(recorded).into_iter().zip(fields(found)) {
@@ -421,8 +421,8 @@ const NO_KEYS: &str = "the snapshot contains no keys. Data written through the l
     is not included in snapshots";
 
 fn check_database(
-    data: &FilePrefix<'_>,
-    origin: FileOrigin,
+    data: &LengthLimitedFile<'_>,
+    origin: DatabaseFileKind,
     options: &VerifyOptions,
     monitor: &dyn ProgressMonitor,
     checks: &mut Vec<VerifyCheck>,
@@ -443,7 +443,7 @@ fn check_database(
             return None;
         }
     };
-    let sound = format!(
+    let ok_detail = format!(
         "{} intact{}",
         counted(checked.tree_pages, "B+tree page"),
         match checked.meta {
@@ -455,20 +455,20 @@ fn check_database(
         }
     );
     let findings = [&checked.structure];
-    checks.push(check_from_findings(STRUCTURE, &findings, sound, start));
+    checks.push(check_from_findings(STRUCTURE, &findings, ok_detail, start));
     if wants_content {
         let start = Instant::now();
         checks.push(match &checked.summary {
             None => VerifyCheck::new(CONTENT, None, PAGES_CORRUPT, start),
             Some(summary) => {
-                let sound = format!(
+                let ok_detail = format!(
                     "{} up to revision {}, {}",
                     counted(summary.records, "record"),
                     summary.revision,
                     counted(summary.live_keys, "key")
                 );
                 let findings = [&checked.content, &checked.missing];
-                let mut check = check_from_findings(CONTENT, &findings, sound, start);
+                let mut check = check_from_findings(CONTENT, &findings, ok_detail, start);
                 if summary.live_keys == 0 {
                     check.warnings.push(NO_KEYS.into());
                 }
@@ -482,12 +482,12 @@ fn check_database(
 fn check_from_findings(
     name: &'static str,
     findings: &[&Findings],
-    sound: String,
+    ok_detail: String,
     since: Instant,
 ) -> VerifyCheck {
     let errors: u64 = findings.iter().map(|findings| findings.errors()).sum();
     let detail = if errors == 0 {
-        sound
+        ok_detail
     } else {
         counted(errors, "error")
     };
@@ -504,44 +504,49 @@ fn check_from_findings(
 }
 
 async fn check_member(
-    data: &FilePrefix<'_>,
+    data: &LengthLimitedFile<'_>,
     summary: &ContentSummary,
     connection: &ConnectionConfig,
     monitor: &dyn ProgressMonitor,
     start: Instant,
 ) -> VerifyCheck {
-    let asked = async {
+    let request = async {
         let member = MemberClient::connect(connection)
             .await
-            .map_err(|error| hash_comparison::NotComparable(error.to_string()))?;
-        hash_comparison::fetch_member_hash(&member, summary).await
+            .map_err(|error| hashkv_comparison::MemberHashKvError(error.to_string()))?;
+        hashkv_comparison::fetch_member_hash(&member, summary).await
     };
-    let theirs = match asked.await {
-        Ok(theirs) => theirs,
+    let member_hash = match request.await {
+        Ok(member_hash) => member_hash,
         Err(reason) => {
             return VerifyCheck::new(MEMBER, None, format!("cannot compare: {reason}"), start);
         }
     };
     let total_bytes = etcd_file::ReadAt::size_bytes(data).unwrap_or_default();
     monitor.step(MEMBER, total_bytes);
-    let compared =
-        hash_comparison::compare(data, summary, &theirs, &mut |bytes| monitor.advance(bytes));
-    let compacted = match theirs.compact_revision {
+    let compared = hashkv_comparison::compare(data, summary, &member_hash, &mut |bytes| {
+        monitor.advance(bytes)
+    });
+    let compacted = match member_hash.compact_revision {
         ..0 => "never compacted".into(),
         revision => format!("compact revision {revision}"),
     };
     let at = format!(
         "at revision {} ({compacted}, member {:x})",
-        summary.current_revision, theirs.member_id
+        summary.current_revision, member_hash.member_id
     );
     let (ok, detail) = match compared {
-        HashComparison::Equal(ours) => (Some(true), format!("HashKV {ours:08x} matches {at}")),
-        HashComparison::Differs(ours) => {
-            let expected = theirs.hash;
-            let detail = format!("HashKV mismatch: found {ours:08x}, expected {expected:08x} {at}");
+        HashKvComparison::Equal(snapshot_hash) => (
+            Some(true),
+            format!("HashKV {snapshot_hash:08x} matches {at}"),
+        ),
+        HashKvComparison::Differs(snapshot_hash) => {
+            let expected = member_hash.hash;
+            let detail =
+                format!("HashKV mismatch: found {snapshot_hash:08x}, expected {expected:08x} {at}");
             (Some(false), detail)
         }
-        HashComparison::Impossible(problem) => (None, problem),
+        HashKvComparison::Impossible(problem) => (None, problem),
     };
     VerifyCheck::new(MEMBER, ok, detail, start)
 }

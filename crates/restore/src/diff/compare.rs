@@ -1,10 +1,10 @@
 //! Compares the keys of two sources to show what a restore would change.
 
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
-use crate::database::read_database_info;
 use crate::error::RestoreError;
-use crate::old_data_dir::resolve_wal_dir;
+use crate::rewrite_database::read_database_info;
 use crate::source::RestoreSource;
+use crate::stopped_member_state::resolve_wal_dir;
 use crate::wal_files::{WalSegmentFiles, WalSummary};
 use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
@@ -12,8 +12,8 @@ use disk::scratch_file;
 use etcd_file::ReadAt;
 use etcd_file::bolt::{BoltFile, BoltRewrite};
 use etcd_file::keyspace::{
-    KeyDifference, KeyDifferenceKind, KeyState, KeyspaceError, LiveKeys, ReplayOutcome, SortedKeys,
-    ValueFingerprinter, compare, read, replay,
+    KeyDifference, KeyDifferenceKind, KeyMetadata, KeyspaceError, LiveKeys, SortedKeys,
+    ValueFingerprinter, WalReplayOutcome, compare, read, replay,
 };
 use kubernetes_objects::{ObjectIdentity, kind_label, parse_object_key};
 use serde::Serialize;
@@ -58,22 +58,22 @@ pub struct ChangedKey {
     pub object: Option<ObjectIdentity>,
     /// The state before the restore.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub from: Option<KeyRecord>,
+    pub from: Option<DiffKeyState>,
     /// The state after the restore.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<KeyRecord>,
+    pub to: Option<DiffKeyState>,
 }
 
 /// The newest record of a key.
 #[derive(Debug, Clone, Serialize)]
-pub struct KeyRecord {
+pub struct DiffKeyState {
     pub mod_revision: i64,
     pub value_bytes: u64,
 }
 
 impl ChangedKey {
     fn from_change(change: &KeyDifference, fingerprints: &ValueFingerprinter) -> Self {
-        let record = |state: &KeyState| KeyRecord {
+        let record = |state: &KeyMetadata| DiffKeyState {
             mod_revision: state.mod_revision.main,
             value_bytes: state.value_bytes,
         };
@@ -104,7 +104,7 @@ pub struct KeyspaceDiff {
     pub from: DiffSide,
     /// The source after the restore.
     pub to: DiffSide,
-    keys: [(SortedKeys, ReplayOutcome); 2],
+    keys: [(SortedKeys, WalReplayOutcome); 2],
     fingerprints: ValueFingerprinter,
 }
 
@@ -125,14 +125,14 @@ impl KeyspaceDiff {
                     .into(),
             });
         }
-        let one = read_side(from, wal_dir, "old keys", &mut fingerprints, monitor)?;
+        let before = read_side(from, wal_dir, "old keys", &mut fingerprints, monitor)?;
         // `wal_dir` applies only to the first data directory.
-        let wal_dir = wal_dir.filter(|_| one.0.log.is_none());
-        let other = read_side(to, wal_dir, "new keys", &mut fingerprints, monitor)?;
+        let wal_dir = wal_dir.filter(|_| before.0.log.is_none());
+        let after = read_side(to, wal_dir, "new keys", &mut fingerprints, monitor)?;
         Ok(KeyspaceDiff {
-            from: one.0,
-            to: other.0,
-            keys: [one.1, other.1],
+            from: before.0,
+            to: after.0,
+            keys: [before.1, after.1],
             fingerprints,
         })
     }
@@ -143,17 +143,17 @@ impl KeyspaceDiff {
         on_change: &mut dyn FnMut(ChangedKey),
         monitor: &dyn ProgressMonitor,
     ) -> Result<u64, RestoreError> {
-        let [one, other] = &self.keys;
-        let mut from = LiveKeys::new(&one.0, &one.1);
-        let mut to = LiveKeys::new(&other.0, &other.1);
+        let [before, after] = &self.keys;
+        let mut from = LiveKeys::new(&before.0, &before.1);
+        let mut to = LiveKeys::new(&after.0, &after.1);
         monitor.step("compare", 0);
-        let mut show = |change| on_change(ChangedKey::from_change(&change, &self.fingerprints));
-        compare(&mut from, &mut to, &mut show, &mut |_| monitor.advance(0))
+        let mut emit = |change| on_change(ChangedKey::from_change(&change, &self.fingerprints));
+        compare(&mut from, &mut to, &mut emit, &mut |_| monitor.advance(0))
             .map_err(|failure| keyspace_error(&self.from.path, failure.into()))
     }
 }
 
-type Keys = (SortedKeys, ReplayOutcome);
+type Keys = (SortedKeys, WalReplayOutcome);
 
 fn read_side(
     path: &Path,
@@ -164,27 +164,27 @@ fn read_side(
 ) -> Result<(DiffSide, Keys), RestoreError> {
     let db = path.join(DB_FILE);
     if db.symlink_metadata().is_err() {
-        if let (true, Some(above)) = (path.join("snap/db").exists(), path.parent()) {
+        if let (true, Some(parent)) = (path.join("snap/db").exists(), path.parent()) {
             return Err(RestoreError::Unreadable {
                 path: path.into(),
                 problem: format!(
                     "this path is inside a data directory; specify {} instead",
-                    above.display()
+                    parent.display()
                 ),
             });
         }
         let source = RestoreSource::open(path)?;
         let keys = read_keys(&source.data(), &source.path, step, fingerprints, monitor)?;
-        let facts = read_database_info(&source.data(), &source.path)?;
+        let info = read_database_info(&source.data(), &source.path)?;
         let side = DiffSide {
             path: source.path,
-            revision: facts.current_revision,
+            revision: info.current_revision,
             log: None,
         };
-        return Ok((side, (keys, ReplayOutcome::default())));
+        return Ok((side, (keys, WalReplayOutcome::default())));
     }
     if is_locked(path) {
-        return Err(RestoreError::EtcdRuns { path: path.into() });
+        return Err(RestoreError::EtcdRunning { path: path.into() });
     }
     let wal_dir = resolve_wal_dir(path, wal_dir);
     let log = WalSegmentFiles::open(&wal_dir)?;
@@ -226,8 +226,8 @@ fn effective_database(
     db: PathBuf,
     log: &WalSummary,
 ) -> Result<PathBuf, RestoreError> {
-    let reflected = read_database_info(&RegularFile::open(&db)?, &db)?.consistent_index;
-    let Some(index) = log.snapshot.filter(|index| *index > reflected.unwrap_or(0)) else {
+    let applied = read_database_info(&RegularFile::open(&db)?, &db)?.consistent_index;
+    let Some(index) = log.snapshot.filter(|index| *index > applied.unwrap_or(0)) else {
         return Ok(db);
     };
     let received = data_dir.join(format!("{SNAP_DIR}/{index:016x}.snap.db"));

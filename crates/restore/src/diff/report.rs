@@ -57,16 +57,16 @@ impl From<serde_json::Error> for DiffWriteError {
 
 /// Streams the changes as JSON, because there can be millions. A closed pipe is not an error.
 pub fn write_diff_json(
-    difference: &KeyspaceDiff,
+    diff: &KeyspaceDiff,
     out: &mut dyn Write,
     monitor: &dyn ProgressMonitor,
 ) -> Result<(), DiffWriteError> {
     let mut out = io::BufWriter::new(out);
-    let (from, to) = (json_line(&difference.from)?, json_line(&difference.to)?);
+    let (from, to) = (json_line(&diff.from)?, json_line(&diff.to)?);
     let mut totals = DiffTotals::default();
     let mut written = write!(out, "{{\"from\":{from},\n\"to\":{to},\n\"changes\":[");
     let mut separator = "\n";
-    let unchanged = difference.for_each_change(
+    let unchanged = diff.for_each_change(
         &mut |key| {
             totals.count(key.change);
             if written.is_ok() {
@@ -116,12 +116,12 @@ pub struct DiffSummary {
 
 impl DiffSummary {
     pub fn from_diff(
-        difference: &KeyspaceDiff,
+        diff: &KeyspaceDiff,
         monitor: &dyn ProgressMonitor,
     ) -> Result<Self, RestoreError> {
-        let mut all = DiffSummary {
-            from: difference.from.clone(),
-            to: difference.to.clone(),
+        let mut summary = DiffSummary {
+            from: diff.from.clone(),
+            to: diff.to.clone(),
             unchanged: 0,
             groups: BTreeMap::new(),
             others: DiffTotals::default(),
@@ -129,26 +129,29 @@ impl DiffSummary {
             changes: Vec::new(),
             not_shown: 0,
         };
-        let mut see = |key: ChangedKey| {
-            all.totals.count(key.change);
+        let mut add = |key: ChangedKey| {
+            summary.totals.count(key.change);
             let object = key.object.as_ref();
             let namespace = object.and_then(|object| object.namespace.as_deref());
             let group = [display_kind(&key), namespace.unwrap_or_default()].map(one_line);
-            if all.groups.len() < MAX_GROUPS || all.groups.contains_key(&group) {
-                all.groups.entry(group).or_default().count(key.change);
+            if summary.groups.len() < MAX_GROUPS || summary.groups.contains_key(&group) {
+                summary.groups.entry(group).or_default().count(key.change);
             } else {
-                all.others.count(key.change);
+                summary.others.count(key.change);
             }
             let is_shown = !COUNTED_ONLY.contains(&display_kind(&key));
-            if is_shown && all.changes.len() < MAX_ROWS {
-                all.changes.push(key);
+            if is_shown && summary.changes.len() < MAX_ROWS {
+                summary.changes.push(key);
             } else {
-                all.not_shown += 1;
+                summary.not_shown += 1;
             }
         };
-        let unchanged = difference.for_each_change(&mut see, monitor)?;
+        let unchanged = diff.for_each_change(&mut add, monitor)?;
         monitor.finish();
-        Ok(DiffSummary { unchanged, ..all })
+        Ok(DiffSummary {
+            unchanged,
+            ..summary
+        })
     }
 }
 

@@ -22,15 +22,15 @@ const MAX_REVISION: i64 = 1 << 62;
 pub enum RevisionBump {
     None,
     /// Relative to the snapshot's last record, as in `etcdutl`.
-    By(i64),
-    To(i64),
+    Relative(i64),
+    Absolute(i64),
     /// Above every known revision, plus a margin.
     Auto,
 }
 
 /// A revision that a client may have seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RevisionEvidence {
+pub struct ObservedRevision {
     /// Where the revision was found, for messages.
     pub from: String,
     pub revision: i64,
@@ -40,7 +40,7 @@ pub struct RevisionEvidence {
 
 /// The revision at which the restored cluster starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BumpTarget {
+pub struct BumpedRevision {
     pub revision: i64,
     /// Explains to the user how `revision` was computed.
     pub reason: String,
@@ -74,18 +74,18 @@ pub fn resolve_bump(
     bump: RevisionBump,
     last_record: i64,
     current: i64,
-    evidence: &[RevisionEvidence],
+    evidence: &[ObservedRevision],
     now: Timestamp,
-) -> Result<Option<BumpTarget>, RevisionBumpError> {
+) -> Result<Option<BumpedRevision>, RevisionBumpError> {
     let (from, by, reason, warnings) = match bump {
         RevisionBump::None => return Ok(None),
-        RevisionBump::By(by) => (
+        RevisionBump::Relative(by) => (
             last_record,
             by,
             format!("last stored revision ({last_record}) plus a bump of {by}"),
             Vec::new(),
         ),
-        RevisionBump::To(revision) => (0, revision, "as requested".into(), Vec::new()),
+        RevisionBump::Absolute(revision) => (0, revision, "as requested".into(), Vec::new()),
         RevisionBump::Auto => auto_bump(current, evidence, now),
     };
     let revision = from
@@ -99,7 +99,7 @@ pub fn resolve_bump(
             last_record,
         });
     }
-    Ok(Some(BumpTarget {
+    Ok(Some(BumpedRevision {
         revision,
         reason,
         warnings,
@@ -108,25 +108,25 @@ pub fn resolve_bump(
 
 fn auto_bump(
     current: i64,
-    evidence: &[RevisionEvidence],
+    evidence: &[ObservedRevision],
     now: Timestamp,
 ) -> (i64, i64, String, Vec<String>) {
     let mut highest = (current, "the snapshot");
     let mut newest: Option<Timestamp> = None;
     let mut warnings = Vec::new();
-    for found in evidence {
-        if !(0..=MAX_REVISION).contains(&found.revision) {
+    for observed in evidence {
+        if !(0..=MAX_REVISION).contains(&observed.revision) {
             warnings.push(format!(
                 "{}: ignoring invalid revision {}",
-                found.from, found.revision
+                observed.from, observed.revision
             ));
             continue;
         }
-        if found.revision > highest.0 {
-            highest = (found.revision, &found.from);
+        if observed.revision > highest.0 {
+            highest = (observed.revision, &observed.from);
         }
         // A time in the future is from a wrong clock.
-        newest = newest.max(found.at.filter(|at| *at <= now));
+        newest = newest.max(observed.at.filter(|at| *at <= now));
     }
     // The cluster may have kept writing since the newest evidence.
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
@@ -148,8 +148,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn evidence(revision: i64, time: Option<&str>) -> RevisionEvidence {
-        RevisionEvidence {
+    fn evidence(revision: i64, time: Option<&str>) -> ObservedRevision {
+        ObservedRevision {
             from: "backup x".into(),
             revision,
             at: time.map(at),
@@ -163,26 +163,26 @@ mod tests {
             |bump, last_record, current| resolve_bump(bump, last_record, current, &[], now);
         assert_eq!(decide(RevisionBump::None, 5, 9), Ok(None));
         assert_eq!(
-            decide(RevisionBump::By(10), 5, 9)
+            decide(RevisionBump::Relative(10), 5, 9)
                 .unwrap()
                 .unwrap()
                 .revision,
             15
         );
         assert_eq!(
-            decide(RevisionBump::To(10), 5, 9)
+            decide(RevisionBump::Absolute(10), 5, 9)
                 .unwrap()
                 .unwrap()
                 .revision,
             10
         );
-        let error = decide(RevisionBump::By(4), 5, 9).unwrap_err();
+        let error = decide(RevisionBump::Relative(4), 5, 9).unwrap_err();
         let advice = "Use --bump-revision 5 or higher";
         assert!(error.to_string().ends_with(advice), "{error}");
         for (bump, last) in [
-            (RevisionBump::By(i64::MAX), 5),
-            (RevisionBump::By(1), i64::MAX),
-            (RevisionBump::To(-1), 5),
+            (RevisionBump::Relative(i64::MAX), 5),
+            (RevisionBump::Relative(1), i64::MAX),
+            (RevisionBump::Absolute(-1), 5),
         ] {
             let error = decide(bump, last, 9).unwrap_err();
             assert!(
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn auto_bump_exceeds_all_known_revisions() {
         let now = at("2026-11-22T00:00:00Z");
-        let decide = |evidence: &[RevisionEvidence]| {
+        let decide = |evidence: &[ObservedRevision]| {
             resolve_bump(RevisionBump::Auto, 5, 9, evidence, now)
                 .unwrap()
                 .unwrap()
@@ -203,19 +203,23 @@ mod tests {
         assert_eq!(decide(&[]).revision, 9 + MIN_AUTO_BUMP);
         // A newer backup of the same repository, from after an earlier restore.
         let restored = evidence(7_000_000_000, Some("2026-11-21T23:59:00Z"));
-        let found = decide(&[evidence(6, None), restored.clone()]);
-        assert_eq!(found.revision, 7_000_000_000 + MIN_AUTO_BUMP);
-        assert!(found.reason.contains("from backup x"), "{}", found.reason);
+        let observed = decide(&[evidence(6, None), restored.clone()]);
+        assert_eq!(observed.revision, 7_000_000_000 + MIN_AUTO_BUMP);
+        assert!(
+            observed.reason.contains("from backup x"),
+            "{}",
+            observed.reason
+        );
         // The newest evidence is ten days old, which allows for 10,000 revisions a second since.
         let old = evidence(100, Some("2026-11-12T00:00:00Z"));
         assert_eq!(decide(&[old]).revision, 100 + 10 * 24 * 3600 * 10_000);
         // Invalid revisions cause warnings, and future times are ignored.
-        let found = decide(&[
+        let observed = decide(&[
             evidence(i64::MAX, None),
             evidence(-1, None),
             evidence(7, Some("2027-11-12T00:00:00Z")),
         ]);
-        assert_eq!(found.revision, 9 + MIN_AUTO_BUMP);
-        assert_eq!(found.warnings.len(), 2);
+        assert_eq!(observed.revision, 9 + MIN_AUTO_BUMP);
+        assert_eq!(observed.warnings.len(), 2);
     }
 }

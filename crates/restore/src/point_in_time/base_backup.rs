@@ -21,11 +21,11 @@ pub(super) fn select_base_backup<'b>(
     revision: i64,
 ) -> Option<&'b BaseBackup> {
     let names = history.segments();
-    let leads = |base: &&BaseBackup| {
+    let reaches_target = |base: &&BaseBackup| {
         base.revision <= revision
             && covered_until(names, base.revision).max(base.revision) >= revision
     };
-    let mut bases: Vec<_> = bases.filter(leads).collect();
+    let mut bases: Vec<_> = bases.filter(reaches_target).collect();
     bases.sort_by_key(|base| std::cmp::Reverse((base.revision, base.at)));
     // Skip corrupt backups, because an older one can reach the revision too.
     bases.into_iter().find(|base| {

@@ -1,6 +1,6 @@
 //! Describes a recovery point to the user before it is restored.
 
-use crate::restore_point::ResolvedRecoveryPoint;
+use crate::recovery_target::ResolvedRecoveryPoint;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use text::escape::counted;
@@ -31,15 +31,15 @@ impl ResolvedRecoveryPoint {
             Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
             Some(_) => "from the backup and the change log",
         };
-        let moment = format!(
+        let summary = format!(
             "revision {}{}, {from}",
             self.revision,
             at.unwrap_or_default()
         );
-        let mut rows = vec![["recovery point".into(), moment]];
-        if let Some(life) = &self.life {
+        let mut rows = vec![["recovery point".into(), summary]];
+        if let Some(incarnation) = &self.incarnation {
             let text = format!(
-                "this recovery point is from before etcd was reset or restored ({life}). Data \
+                "this recovery point is from before etcd was reset or restored ({incarnation}). Data \
                  written since that reset or restore is not included"
             );
             rows.push(["warning".into(), text]);
@@ -52,7 +52,7 @@ impl ResolvedRecoveryPoint {
             rows.push(["warning".into(), text]);
         }
         if let Some(lost) = self.lost {
-            let since = if lost.is_earlier_life {
+            let since = if lost.is_earlier_incarnation {
                 ", plus everything written since etcd was reset or restored"
             } else {
                 ""

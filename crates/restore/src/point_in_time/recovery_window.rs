@@ -2,8 +2,8 @@
 //! without a gap after it.
 
 use crate::point_in_time::base_backup::BaseBackup;
-use crate::restore_point::RecoveryTarget;
-use change_log::{RevisionMark, SegmentName, covered_until};
+use crate::recovery_target::RecoveryTarget;
+use change_log::{SegmentName, TimestampedRevision, covered_until};
 use jiff::Timestamp;
 use repository::timeline::{Timeline, TimelineBackup};
 use text::shell::ShellCommand;
@@ -11,24 +11,24 @@ use text::shell::ShellCommand;
 /// A contiguous range of recovery points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestorableRange {
-    pub from: RevisionMark,
-    pub to: RevisionMark,
+    pub from: TimestampedRevision,
+    pub to: TimestampedRevision,
 }
 
 /// Returns all restorable ranges, oldest first.
 pub(super) fn timeline_ranges(timeline: &Timeline) -> Vec<RestorableRange> {
-    let mut lives = timeline.incarnations();
-    lives.reverse();
-    let of_life = |(life, _)| {
-        let marks = timeline.backups_in(life).map(TimelineBackup::mark);
-        merge_ranges(marks.collect(), &intact_segments(timeline, life))
+    let mut incarnations = timeline.incarnations();
+    incarnations.reverse();
+    let ranges_of = |(incarnation, _)| {
+        let marks = timeline.backups_in(incarnation).map(TimelineBackup::mark);
+        merge_ranges(marks.collect(), &intact_segments(timeline, incarnation))
     };
-    lives.into_iter().flat_map(of_life).collect()
+    incarnations.into_iter().flat_map(ranges_of).collect()
 }
 
 /// Returns an incarnation's change log histories, without the unreadable segments.
-fn intact_segments(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
-    let mut logged = timeline.incarnation_chunks(life);
+fn intact_segments(timeline: &Timeline, incarnation: usize) -> Vec<Vec<SegmentName>> {
+    let mut logged = timeline.incarnation_chunks(incarnation);
     for names in &mut logged {
         names.retain(|name| timeline.log.verify(name).is_ok());
     }
@@ -37,14 +37,15 @@ fn intact_segments(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
 
 /// Returns the range reachable from one backup or snapshot, of which only the revision is known.
 pub(super) fn ranges_from_base(timeline: &Timeline, base: &BaseBackup) -> Vec<RestorableRange> {
-    let mark = RevisionMark {
+    let mark = TimestampedRevision {
         revision: base.revision,
         at: base.at.unwrap_or(Timestamp::MIN),
     };
-    let lives = timeline.incarnations().into_iter();
-    let spans =
-        lives.flat_map(|(life, _)| merge_ranges(vec![mark], &intact_segments(timeline, life)));
-    let longest = spans.max_by_key(|span| span.to.revision);
+    let incarnations = timeline.incarnations().into_iter();
+    let ranges = incarnations.flat_map(|(incarnation, _)| {
+        merge_ranges(vec![mark], &intact_segments(timeline, incarnation))
+    });
+    let longest = ranges.max_by_key(|range| range.to.revision);
     vec![longest.unwrap_or(RestorableRange {
         from: mark,
         to: mark,
@@ -53,7 +54,7 @@ pub(super) fn ranges_from_base(timeline: &Timeline, base: &BaseBackup) -> Vec<Re
 
 /// Returns the merged ranges for the backups and change log histories of one incarnation.
 fn merge_ranges(
-    mut backups: Vec<RevisionMark>,
+    mut backups: Vec<TimestampedRevision>,
     logged: &[Vec<SegmentName>],
 ) -> Vec<RestorableRange> {
     backups.sort();
@@ -63,7 +64,7 @@ fn merge_ranges(
             let revision = covered_until(names, from.revision);
             let mut read = names.iter().rev();
             let read = read.find(|name| name.after.main() < revision)?;
-            (revision > from.revision).then_some(RevisionMark {
+            (revision > from.revision).then_some(TimestampedRevision {
                 revision,
                 at: read.until,
             })
@@ -82,31 +83,34 @@ fn merge_ranges(
     merged
 }
 
-/// Formats the nearest recovery points before and after `wanted` as command-line flags.
-pub(super) fn suggest_nearest_points(spans: &[RestorableRange], wanted: RecoveryTarget) -> String {
-    let is_before = |mark: &RevisionMark| match wanted {
+/// Formats the nearest recovery points before and after `target` as command-line flags.
+pub(super) fn suggest_nearest_points(ranges: &[RestorableRange], target: RecoveryTarget) -> String {
+    let is_before = |mark: &TimestampedRevision| match target {
         RecoveryTarget::Time(time) => mark.at <= time,
         RecoveryTarget::Revision(revision) => mark.revision <= revision,
     };
-    let order = |mark: &RevisionMark| match wanted {
+    let order = |mark: &TimestampedRevision| match target {
         RecoveryTarget::Time(_) => (mark.at.as_second(), mark.revision),
         RecoveryTarget::Revision(_) => (mark.revision, 0),
     };
-    let ends = || spans.iter().flat_map(|span| [span.from, span.to]);
+    let ends = || ranges.iter().flat_map(|range| [range.from, range.to]);
     let before = ends().filter(is_before).max_by_key(order);
     let after = ends().filter(|mark| !is_before(mark)).min_by_key(order);
     format_suggestion(before, after)
 }
 
-pub(super) fn describe_target(wanted: RecoveryTarget) -> String {
-    match wanted {
+pub(super) fn describe_target(target: RecoveryTarget) -> String {
+    match target {
         RecoveryTarget::Time(time) => format!("the state at {time:.0}"),
         RecoveryTarget::Revision(revision) => format!("revision {revision}"),
     }
 }
 
-fn format_suggestion(before: Option<RevisionMark>, after: Option<RevisionMark>) -> String {
-    let text = |mark: RevisionMark| {
+fn format_suggestion(
+    before: Option<TimestampedRevision>,
+    after: Option<TimestampedRevision>,
+) -> String {
+    let text = |mark: TimestampedRevision| {
         let known = (mark.at != Timestamp::MIN).then(|| format!(" ({:.0})", mark.at));
         format!(
             "{}{}",
@@ -128,15 +132,15 @@ fn format_suggestion(before: Option<RevisionMark>, after: Option<RevisionMark>) 
 mod tests {
     use super::*;
 
-    fn mark(revision: i64) -> RevisionMark {
+    fn mark(revision: i64) -> TimestampedRevision {
         let at = Timestamp::from_second(revision).unwrap();
-        RevisionMark { revision, at }
+        TimestampedRevision { revision, at }
     }
 
     /// One revision a second.
     fn segment(after: i64, to: i64) -> SegmentName {
         SegmentName {
-            life: change_log::IncarnationId {
+            incarnation: change_log::IncarnationId {
                 number: 1,
                 cluster_id: 7,
             },
@@ -150,9 +154,9 @@ mod tests {
 
     fn reached(backups: &[i64], names: &[SegmentName]) -> Vec<(i64, i64)> {
         let backups = backups.iter().copied().map(mark);
-        let spans = merge_ranges(backups.collect(), &[names.to_vec()]);
-        let span = |span: &RestorableRange| (span.from.revision, span.to.revision);
-        spans.iter().map(span).collect()
+        let ranges = merge_ranges(backups.collect(), &[names.to_vec()]);
+        let range = |range: &RestorableRange| (range.from.revision, range.to.revision);
+        ranges.iter().map(range).collect()
     }
 
     #[test]
@@ -171,12 +175,12 @@ mod tests {
 
     #[test]
     fn idle_range_extends_to_newest_backup() {
-        let later = RevisionMark {
+        let later = TimestampedRevision {
             revision: 200,
             at: mark(900).at,
         };
-        let spans = merge_ranges(vec![mark(150), later], &[vec![segment(100, 200)]]);
-        assert_eq!(spans.len(), 1);
-        assert_eq!(spans[0].to, later);
+        let ranges = merge_ranges(vec![mark(150), later], &[vec![segment(100, 200)]]);
+        assert_eq!(ranges.len(), 1);
+        assert_eq!(ranges[0].to, later);
     }
 }

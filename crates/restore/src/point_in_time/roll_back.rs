@@ -1,7 +1,7 @@
 //! Rolls a database back to an earlier revision that etcd had not compacted yet.
 
-use crate::database::write_rewritten_pages;
 use crate::error::RestoreError;
+use crate::rewrite_database::write_rewritten_pages;
 use crate::source::RestoreSource;
 use change_log::SourceDatabase;
 use etcd_file::ReadAt;

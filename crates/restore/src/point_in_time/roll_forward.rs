@@ -1,9 +1,9 @@
 //! Rolls a copied database forward by applying the change log.
 
-use crate::database::write_rewritten_pages;
 use crate::error::RestoreError;
 use crate::point_in_time::roll_back::{remove_changes, uncompacted_revisions};
-use crate::restore_point::RestorePoint;
+use crate::recovery_target::PointInTimeRevision;
+use crate::rewrite_database::write_rewritten_pages;
 use crate::source::RestoreSource;
 use crate::verify::first_database_error;
 use change_log::{LogHistory, LogPosition, RollForwardChanges, RollForwardError, SourceDatabase};
@@ -13,9 +13,9 @@ use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
 use disk::scratch_file;
 use etcd_file::bolt::{BoltFile, BoltRewrite};
-use etcd_file::check::FileOrigin;
-use etcd_file::roll_forward::RollForward;
-use etcd_file::{FilePrefix, ReadAt};
+use etcd_file::check::DatabaseFileKind;
+use etcd_file::roll_forward::RollForwardWriter;
+use etcd_file::{LengthLimitedFile, ReadAt};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::collections::BTreeMap;
@@ -35,8 +35,8 @@ pub(crate) struct PointInTimeDatabase {
 }
 
 impl PointInTimeDatabase {
-    pub(crate) fn data(&self) -> FilePrefix<'_> {
-        FilePrefix::new(&self.file, self.bytes)
+    pub(crate) fn data(&self) -> LengthLimitedFile<'_> {
+        LengthLimitedFile::new(&self.file, self.bytes)
     }
 }
 
@@ -52,19 +52,19 @@ pub(crate) fn move_to_recovery_point(
     let Some(point) = &source.point else {
         return Ok(None);
     };
-    let data = FilePrefix::new(copied, source.data_bytes);
+    let data = LengthLimitedFile::new(copied, source.data_bytes);
     let bytes = if uncompacted_revisions(source)?.contains(&point.revision) {
         remove_changes(point.revision, &data, (file, path), EXPIRED_LEASE_TTL_S)?
     } else {
         add_changes(point, &data, (file, path), scratch_dir, monitor)?
     };
-    let later = PointInTimeDatabase {
+    let moved = PointInTimeDatabase {
         file: RegularFile::open(path)?,
         bytes,
     };
-    let (data, origin) = (later.data(), FileOrigin::Snapshot);
+    let (data, origin) = (moved.data(), DatabaseFileKind::Snapshot);
     match first_database_error(&data, origin, path, scratch_dir, monitor)? {
-        None => Ok(Some(later)),
+        None => Ok(Some(moved)),
         Some(problem) => Err(RestoreError::NotReached {
             revision: point.revision,
             problem: format!("the change log is inconsistent with the backup: {problem}"),
@@ -72,20 +72,20 @@ pub(crate) fn move_to_recovery_point(
     }
 }
 
-fn not_reached(point: &RestorePoint, problem: &dyn ToString) -> RestoreError {
+fn not_reached(point: &PointInTimeRevision, problem: &dyn ToString) -> RestoreError {
     RestoreError::not_reached(point.revision)(problem.to_string())
 }
 
-fn map_changes_error(point: &RestorePoint, error: RollForwardError) -> RestoreError {
+fn map_changes_error(point: &PointInTimeRevision, error: RollForwardError) -> RestoreError {
     match error {
-        RollForwardError::Stopped => RestoreError::Stopped,
+        RollForwardError::Stopped => RestoreError::Interrupted,
         error => not_reached(point, &error),
     }
 }
 
 /// Returns the changes that take `database` to `point`, and the history that they come from.
 fn changes_to(
-    point: &RestorePoint,
+    point: &PointInTimeRevision,
     database: &SourceDatabase<'_>,
     scratch_dir: &Path,
     monitor: &dyn ProgressMonitor,
@@ -94,9 +94,9 @@ fn changes_to(
     let log = ChangeLog::for_repository(&Repository::open(&point.repository)?);
     let start = LogPosition::end_of(database.revision().map_err(|error| failed(&error))?);
     let stored = log.list_segments().map_err(|error| failed(&error))?;
-    let names = stored.iter().map(|one| &one.name);
+    let names = stored.iter().map(|segment| &segment.name);
     let mut names: Vec<_> = names
-        .filter(|name| name.life.number == point.life)
+        .filter(|name| name.incarnation.number == point.incarnation)
         .collect();
     if names.is_empty() {
         return Err(failed(&"the change log no longer exists"));
@@ -175,7 +175,7 @@ pub fn point_in_time_caveats(
 
 /// Applies the changes up to `point` to `data`, the database in `file`. Returns its new length.
 fn add_changes(
-    point: &RestorePoint,
+    point: &PointInTimeRevision,
     data: &dyn ReadAt,
     (file, path): (&File, &Path),
     scratch_dir: &Path,
@@ -186,13 +186,13 @@ fn add_changes(
     let (history, mut changes) = changes_to(point, &database, scratch_dir, monitor)?;
     let bolt = BoltFile::open(data).map_err(|error| failed(&error))?;
     let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| failed(&error))?;
-    let mut later = RollForward::new(&mut rewrite).map_err(|error| failed(&error))?;
+    let mut appender = RollForwardWriter::new(&mut rewrite).map_err(|error| failed(&error))?;
     let mut unsynced_bytes = 0;
     while let Some((key, stored)) = changes
         .next()
         .map_err(|error| map_changes_error(point, error))?
     {
-        let full = later.push(key, stored).map_err(|error| failed(&error))?;
+        let full = appender.push(key, stored).map_err(|error| failed(&error))?;
         let Some(pages) = full else { continue };
         let failed = || RestoreError::io("write", path);
         durable_file::write_at(file, &pages.bytes, pages.offset).map_err(failed())?;
@@ -202,14 +202,14 @@ fn add_changes(
             unsynced_bytes = 0;
         }
         if monitor.advance(0).is_break() {
-            return Err(RestoreError::Stopped);
+            return Err(RestoreError::Interrupted);
         }
     }
-    let known = history.lease_ttls(changes.leases());
-    let known = known.map_err(|error| failed(&error))?;
-    let ttl_s = |lease: &i64| (*lease, *known.get(lease).unwrap_or(&EXPIRED_LEASE_TTL_S));
+    let ttls = history.lease_ttls(changes.leases());
+    let ttls = ttls.map_err(|error| failed(&error))?;
+    let ttl_s = |lease: &i64| (*lease, *ttls.get(lease).unwrap_or(&EXPIRED_LEASE_TTL_S));
     let leases: BTreeMap<_, _> = changes.leases().iter().map(ttl_s).collect();
-    let finished = later.finish(point.revision, &leases);
+    let finished = appender.finish(point.revision, &leases);
     let rewritten = finished.and_then(|()| rewrite.finish());
     let rewritten = rewritten.map_err(|error| failed(&error))?;
     write_rewritten_pages(file, path, &rewritten)?;

@@ -4,10 +4,10 @@
 mod tests;
 
 use super::error::RestoreError;
-use super::old_data_dir::{StoppedMember, resolve_wal_dir};
 use super::plan::{SourceCheckOptions, free_bytes};
 use super::source::RestoreSource;
-use crate::database::read_database_info;
+use super::stopped_member_state::{StoppedMemberState, resolve_wal_dir};
+use crate::rewrite_database::read_database_info;
 use crate::wal_files::WalSegmentFiles;
 use crate::wal_replay::replay;
 use disk::progress::ProgressMonitor;
@@ -23,7 +23,7 @@ const RESERVE_BYTES: u64 = 384 << 20;
 pub type EtcdBinaryProvider<'e> = &'e dyn Fn() -> Result<PathBuf, RestoreError>;
 
 /// A member whose database has passed the checks of a restore.
-pub struct SurvivingMember {
+pub struct SurvivingMemberData {
     source: RestoreSource,
     wal_dir: PathBuf,
     pub(super) applied: u64,
@@ -33,7 +33,7 @@ pub struct SurvivingMember {
 
 /// The database of a member with its WAL replayed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplayedDatabase {
+pub struct WalReplayedDatabase {
     pub db: PathBuf,
     pub revision: i64,
     /// The number of WAL entries that were not yet in the database.
@@ -44,26 +44,26 @@ pub struct ReplayedDatabase {
     pub wal_problem: Option<String>,
 }
 
-impl SurvivingMember {
+impl SurvivingMemberData {
     /// Checks every page and record of the member's database. The WAL may be corrupt or missing.
     pub fn open(
         data_dir: &Path,
         wal_dir: Option<&Path>,
-        accepted: SourceCheckOptions,
+        checks: SourceCheckOptions,
         monitor: &dyn ProgressMonitor,
     ) -> Result<Self, RestoreError> {
-        let (old, _) = StoppedMember::salvage(data_dir, wal_dir)?;
-        if old.was_removed() {
+        let (member, _) = StoppedMemberState::salvage(data_dir, wal_dir)?;
+        if member.was_removed() {
             let path = data_dir.into();
-            return Err(RestoreError::Removed { path });
+            return Err(RestoreError::RemovedMember { path });
         }
-        let source = RestoreSource::open(&old.database)?;
-        let facts = accepted.without_hash().verify(&source, monitor)?;
-        Ok(SurvivingMember {
+        let source = RestoreSource::open(&member.database)?;
+        let info = checks.without_hash().verify(&source, monitor)?;
+        Ok(SurvivingMemberData {
             source,
             wal_dir: resolve_wal_dir(data_dir, wal_dir),
-            applied: facts.consistent_index.unwrap_or_default(),
-            revision: facts.current_revision,
+            applied: info.consistent_index.unwrap_or_default(),
+            revision: info.current_revision,
         })
     }
 
@@ -79,11 +79,11 @@ impl SurvivingMember {
         scratch: &Path,
         etcd: EtcdBinaryProvider<'_>,
         monitor: &dyn ProgressMonitor,
-    ) -> Result<ReplayedDatabase, RestoreError> {
+    ) -> Result<WalReplayedDatabase, RestoreError> {
         let log = WalSegmentFiles::open(&self.wal_dir)?;
         let segments = log.segments();
         let tail = WalTail::after(&segments, self.applied);
-        let mut survived = ReplayedDatabase {
+        let mut replayed = WalReplayedDatabase {
             db: self.source.path.clone(),
             revision: self.revision,
             replayed_entries: 0,
@@ -104,13 +104,13 @@ impl SurvivingMember {
                 )));
             }
             let etcd = etcd()?;
-            survived.db = replay(&self.source, &tail, &etcd, scratch, monitor)?;
-            let facts = read_database_info(&RegularFile::open(&survived.db)?, &survived.db)?;
-            survived.revision = facts.current_revision;
-            survived.replayed_entries = tail.len();
-            survived.maybe_unconfirmed_entries = tail.uncommitted_count(tail.len());
+            replayed.db = replay(&self.source, &tail, &etcd, scratch, monitor)?;
+            let info = read_database_info(&RegularFile::open(&replayed.db)?, &replayed.db)?;
+            replayed.revision = info.current_revision;
+            replayed.replayed_entries = tail.len();
+            replayed.maybe_unconfirmed_entries = tail.uncommitted_count(tail.len());
         }
-        Ok(survived)
+        Ok(replayed)
     }
 }
 

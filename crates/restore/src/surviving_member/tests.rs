@@ -3,7 +3,7 @@
 use crate::diff::compare::{ChangedKey, KeyspaceDiff};
 use crate::error::RestoreError;
 use crate::plan::SourceCheckOptions;
-use crate::surviving_member::{ReplayedDatabase, SurvivingMember};
+use crate::surviving_member::{SurvivingMemberData, WalReplayedDatabase};
 use disk::progress::NoopMonitor;
 use rstest::rstest;
 use std::path::{Path, PathBuf};
@@ -56,9 +56,9 @@ fn open_and_replay(
     data_dir: &Path,
     etcd: &Path,
     scratch: &Path,
-) -> Result<ReplayedDatabase, RestoreError> {
+) -> Result<WalReplayedDatabase, RestoreError> {
     let survivor =
-        SurvivingMember::open(data_dir, None, SourceCheckOptions::default(), &NoopMonitor)?;
+        SurvivingMemberData::open(data_dir, None, SourceCheckOptions::default(), &NoopMonitor)?;
     survivor.replay_wal_tail(scratch, &|| Ok(etcd.into()), &NoopMonitor)
 }
 
@@ -92,14 +92,14 @@ fn replay_recovers_all_acknowledged_writes(
     let scratch = TempDir::new_in(server.dir()).unwrap();
     let before = std::fs::read(server.db()).unwrap();
     let replay = scratch.path().join("replay");
-    let survived = open_and_replay(&data_dir(&server), &binaries.etcd, &replay).unwrap();
-    println!("{survived:?}");
+    let replayed = open_and_replay(&data_dir(&server), &binaries.etcd, &replay).unwrap();
+    println!("{replayed:?}");
     assert!(
-        survived.replayed_entries > 0,
+        replayed.replayed_entries > 0,
         "the crash left nothing to replay"
     );
     // Compare with the diff's independent replay of the WAL.
-    let (changed, unchanged) = changes(&data_dir(&server), &survived.db);
+    let (changed, unchanged) = changes(&data_dir(&server), &replayed.db);
     assert!(changed.is_empty(), "{changed:?}");
     let mut keys = confirmed;
     keys.sort();
@@ -110,7 +110,7 @@ fn replay_recovers_all_acknowledged_writes(
         before,
         "the old member stays as it is"
     );
-    assert_eq!(survived.wal_problem, None);
+    assert_eq!(replayed.wal_problem, None);
 }
 
 /// etcd checks permissions when it applies an entry, so a refused write is in the WAL too.
@@ -147,9 +147,9 @@ fn replay_enforces_auth(
     server.etcdctl_ok(&[root, "put", "accepted", "value"]);
     server.crash();
     let scratch = server.dir().join("replay");
-    let survived = open_and_replay(&data_dir(&server), &binaries.etcd, &scratch).unwrap();
-    assert!(survived.replayed_entries > 0);
-    assert_eq!(survived.revision, 2);
+    let replayed = open_and_replay(&data_dir(&server), &binaries.etcd, &scratch).unwrap();
+    assert!(replayed.replayed_entries > 0);
+    assert_eq!(replayed.revision, 2);
 }
 
 #[test]
@@ -185,10 +185,10 @@ fn replay_reports_etcd_crash_and_corrupt_wal() {
     let mut bytes = std::fs::read(&segment).unwrap();
     bytes[600] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
-    let survived = open_and_replay(
+    let replayed = open_and_replay(
         &data_dir(&server),
         &binaries.etcd,
         &scratch.path().join("two"),
     );
-    assert!(survived.unwrap().wal_problem.is_some());
+    assert!(replayed.unwrap().wal_problem.is_some());
 }

@@ -3,9 +3,9 @@
 //! A sidecar uses the last known spec while the API server is unavailable. The spec is cached next
 //! to the backups, so it survives a restart.
 
-use crate::cluster::credential::{NodeCredential, SidecarDir};
-use crate::cluster::node_backup;
-use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
+use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
+use crate::cluster::node_backup_status;
+use crate::cluster::sidecar_credential::{SidecarApiCredential, SidecarDir};
 use crate::state::ServerState;
 use crate::state::inventory::has_passed;
 use crate::supervisor;
@@ -15,13 +15,13 @@ use cluster_api::annotations::{
 };
 use cluster_api::resources::{BackupSpec, REQUESTED_AT};
 use cluster_api::validation::validate;
-use cluster_client::watch::backup::{BackupChange, WatchedBackup, watch_backup};
+use cluster_client::watch::backup::{WatchedBackup, WatchedBackupChange, watch_backup};
 use disk::DiskWatchdog;
 use futures::StreamExt;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kube::Client;
-use policy::retention::tiers::{RetentionConfig, TieredRetention};
+use policy::retention::tiers::{RetentionConfig, TieredRetentionSettings};
 use policy::schedule::cron::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub fn raise_oom_score() {
 pub(crate) type ClientTaskSpawner = Box<SpawnClientTask>;
 type SpawnClientTask = dyn Fn(Client) -> JoinHandle<()> + Send + Sync;
 
-/// Spawns the watch and status tasks, which run until the process exits. `also` is used only in a
+/// Spawns the watch and status tasks, which run until the process exits. `spawn_extra` is used only in a
 /// static pod, which has no other client.
 pub(crate) fn start(
     follow_backup: Option<&str>,
@@ -59,7 +59,7 @@ pub(crate) fn start(
     state: &Arc<ServerState>,
     plan: watch::Sender<BackupPlan>,
     requests: watch::Sender<u64>,
-    also: Option<ClientTaskSpawner>,
+    spawn_extra: Option<ClientTaskSpawner>,
 ) {
     let watcher = BackupWatcher {
         name: follow_backup.unwrap_or(DEFAULT_ORIGIN).to_string(),
@@ -74,14 +74,14 @@ pub(crate) fn start(
     match follow_backup {
         Some(_) => {
             let dir = SidecarDir::new(state.repository());
-            let also = also.map(Arc::from);
+            let spawn_extra = spawn_extra.map(Arc::from);
             supervisor::spawn("Backup watch", move || {
-                let (watcher, also) = (watcher.clone(), also.clone());
-                watcher.follow_with_credential(dir.clone(), node.clone(), also)
+                let (watcher, spawn_extra) = (watcher.clone(), spawn_extra.clone());
+                watcher.follow_with_credential(dir.clone(), node.clone(), spawn_extra)
             });
         }
         None => {
-            if let Some(client) = node_backup::in_cluster_client() {
+            if let Some(client) = node_backup_status::in_cluster_client() {
                 spawn_status_reporter(client.clone(), &node, state);
                 supervisor::spawn("backup request watch", move || {
                     watcher.clone().follow_requests(client.clone())
@@ -114,7 +114,7 @@ impl Drop for ClientTasks {
 fn spawn_status_reporter(client: Client, node: &str, state: &Arc<ServerState>) -> JoinHandle<()> {
     let (node, state) = (node.to_string(), state.clone());
     supervisor::spawn("NodeBackup status updates", move || {
-        node_backup::report_status(client.clone(), node.clone(), state.clone())
+        node_backup_status::report_status(client.clone(), node.clone(), state.clone())
     })
 }
 
@@ -150,12 +150,12 @@ impl BackupWatcher {
         let mut changes = watch_backup(client, &self.name).boxed();
         while let Some(change) = changes.next().await {
             match change {
-                BackupChange::Is(backup) => {
+                WatchedBackupChange::Present(backup) => {
                     self.reported.clear();
                     self.apply_annotations(&backup).await;
                 }
-                BackupChange::Gone => self.requested_at = None,
-                BackupChange::Failed(problem) => self.warn_once(&format!(
+                WatchedBackupChange::Absent => self.requested_at = None,
+                WatchedBackupChange::Failed(problem) => self.warn_once(&format!(
                     "cannot watch Backup/{}: {problem}; scheduled backups continue, but \
                      backups requested by annotation will not run",
                     self.name
@@ -170,7 +170,7 @@ impl BackupWatcher {
         mut self,
         dir: SidecarDir,
         node: String,
-        also: Option<Arc<SpawnClientTask>>,
+        spawn_extra: Option<Arc<SpawnClientTask>>,
     ) {
         let last_known = match self.on_disk(&dir, SidecarDir::cached_spec).await {
             Ok(Ok(spec)) => spec,
@@ -183,11 +183,11 @@ impl BackupWatcher {
             tracing::info!("using the cached copy of Backup/{}", self.name);
         }
         let annotations = self.on_disk(&dir, SidecarDir::cached_retention_tiers).await;
-        let known = parse_tiered_retention(&annotations.unwrap_or_default())
-            .unwrap_or(TieredRetention::DEFAULT);
-        self.apply(last_known.as_ref(), known);
+        let tiers = parse_tiered_retention(&annotations.unwrap_or_default())
+            .unwrap_or(TieredRetentionSettings::DEFAULT);
+        self.apply(last_known.as_ref(), tiers);
         let mut renewal = tokio::time::interval(RENEWAL_CHECK_INTERVAL);
-        let mut with_client = ClientTasks::default();
+        let mut tasks = ClientTasks::default();
         loop {
             let read = self.on_disk(&dir, SidecarDir::credential).await;
             let (credential, client) = match read.and_then(|read| connect(read, &node)) {
@@ -199,14 +199,16 @@ impl BackupWatcher {
                 }
             };
             let report = spawn_status_reporter(client.clone(), &node, &self.state);
-            let also = also.as_ref().map(|also| also(client.clone()));
-            with_client.replace([report].into_iter().chain(also));
-            let ended = self
+            let spawn_extra = spawn_extra
+                .as_ref()
+                .map(|spawn_extra| spawn_extra(client.clone()));
+            tasks.replace([report].into_iter().chain(spawn_extra));
+            let outcome = self
                 .follow_until_renewed(&dir, &credential, client, &mut renewal)
                 .await;
             // After a renewal, wait a full interval so that short-lived tokens do not cause a busy
             // loop.
-            if matches!(ended, WatchEnd::Other) {
+            if matches!(outcome, WatchEnd::Other) {
                 renewal.reset_immediately();
             }
         }
@@ -216,12 +218,12 @@ impl BackupWatcher {
     async fn follow_until_renewed(
         &mut self,
         dir: &SidecarDir,
-        credential: &NodeCredential,
+        credential: &SidecarApiCredential,
         client: Client,
         renewal: &mut tokio::time::Interval,
     ) -> WatchEnd {
         let mut changes = watch_backup(client.clone(), &self.name).boxed();
-        let mut look_again = tokio::time::interval(POLL_INTERVAL);
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
         loop {
             tokio::select! {
                 change = changes.next() => match change {
@@ -229,29 +231,29 @@ impl BackupWatcher {
                         tokio::time::sleep(POLL_INTERVAL).await;
                         return WatchEnd::Other;
                     }
-                    Some(BackupChange::Is(backup)) => {
+                    Some(WatchedBackupChange::Present(backup)) => {
                         self.reported.clear();
                         // Cache only valid settings.
-                        let wanted = parse_tiered_retention(&backup.annotations);
-                        let history = wanted.clone().unwrap_or_else(|problem| {
+                        let parsed = parse_tiered_retention(&backup.annotations);
+                        let tiers = parsed.clone().unwrap_or_else(|problem| {
                             self.warn_once(&format!("{problem}; keeping the current hourly and daily retention settings"));
                             self.current_retention_tiers()
                         });
-                        if self.apply(Some(&backup.spec), history) {
+                        if self.apply(Some(&backup.spec), tiers) {
                             self.cache_spec(dir, Some(backup.spec.clone())).await;
                         }
-                        if wanted.is_ok() {
+                        if parsed.is_ok() {
                             self.cache_retention_tiers(dir, &backup.annotations).await;
                         }
                         self.apply_annotations(&backup).await;
                     }
-                    Some(BackupChange::Gone) => {
+                    Some(WatchedBackupChange::Absent) => {
                         self.reported.clear();
                         self.requested_at = None;
-                        self.apply(None, TieredRetention::DEFAULT);
+                        self.apply(None, TieredRetentionSettings::DEFAULT);
                         self.cache_spec(dir, None).await;
                     }
-                    Some(BackupChange::Failed(problem)) => {
+                    Some(WatchedBackupChange::Failed(problem)) => {
                         let problem = format!(
                             "cannot watch Backup/{}: {problem}; using its last known state",
                             self.name
@@ -276,7 +278,7 @@ impl BackupWatcher {
                     }
                 }
                 // An administrator may have replaced the credential.
-                _ = look_again.tick() => {
+                _ = poll.tick() => {
                     let read = self.on_disk(dir, SidecarDir::credential).await;
                     if read.is_ok_and(|read| read.is_ok_and(|now| now != *credential)) {
                         return WatchEnd::Other;
@@ -302,10 +304,12 @@ impl BackupWatcher {
     }
 
     /// Returns the tiered retention settings in effect.
-    fn current_retention_tiers(&self) -> TieredRetention {
+    fn current_retention_tiers(&self) -> TieredRetentionSettings {
         let plan = self.plan.borrow();
         plan.settings()
-            .map_or(TieredRetention::DEFAULT, |settings| settings.keep.history)
+            .map_or(TieredRetentionSettings::DEFAULT, |settings| {
+                settings.keep.history
+            })
     }
 
     async fn cache_retention_tiers(
@@ -313,9 +317,9 @@ impl BackupWatcher {
         dir: &SidecarDir,
         annotations: &BTreeMap<String, String>,
     ) {
-        let mut own = annotations.clone();
-        own.retain(|key, _| [KEEP_HOURLY, KEEP_DAILY].contains(&key.as_str()));
-        let storing = move |dir: &SidecarDir| dir.store_retention_tiers(&own);
+        let mut retention = annotations.clone();
+        retention.retain(|key, _| [KEEP_HOURLY, KEEP_DAILY].contains(&key.as_str()));
+        let storing = move |dir: &SidecarDir| dir.store_retention_tiers(&retention);
         let stored = self.on_disk(dir, storing).await;
         if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
             tracing::warn!("cannot save the hourly and daily retention settings: {problem}");
@@ -332,19 +336,19 @@ impl BackupWatcher {
         let done = self
             .disk
             .run("accessing the sidecar's state", move || work(&dir));
-        done.await.map_err(|hangs| hangs.to_string())
+        done.await.map_err(|error| error.to_string())
     }
 
     /// Applies `spec` and returns whether it is valid. An invalid spec leaves the current settings
     /// in place; if there are none, the server reports why it takes no backups.
-    fn apply(&mut self, spec: Option<&BackupSpec>, history: TieredRetention) -> bool {
+    fn apply(&mut self, spec: Option<&BackupSpec>, tiers: TieredRetentionSettings) -> bool {
         let mut is_valid = true;
         let plan = match spec {
             None => BackupPlan::Off(format!(
                 "Backup/{} does not exist or has not been received from the API server yet",
                 self.name
             )),
-            Some(spec) => match settings_from_spec(&self.name, spec, history) {
+            Some(spec) => match settings_from_spec(&self.name, spec, tiers) {
                 Ok(settings) => BackupPlan::On(settings),
                 Err(problem) => {
                     is_valid = false;
@@ -415,8 +419,12 @@ impl BackupWatcher {
         }
         // The first directory scan shows whether a backup already satisfies the request.
         self.state.wait_for_first_scan().await;
-        let view = self.state.status(Timestamp::now());
-        let newest = view.kept.newest.as_ref().map(|record| record.started_at);
+        let status = self.state.status(Timestamp::now());
+        let newest = status
+            .inventory
+            .newest
+            .as_ref()
+            .map(|record| record.started_at);
         if newest.is_none_or(|newest| newest < requested) {
             self.requests.send_modify(|number| *number += 1);
         }
@@ -424,9 +432,9 @@ impl BackupWatcher {
 }
 
 fn connect(
-    read: Result<NodeCredential, String>,
+    read: Result<SidecarApiCredential, String>,
     node: &str,
-) -> Result<(NodeCredential, Client), String> {
+) -> Result<(SidecarApiCredential, Client), String> {
     let credential = read.map_err(|problem| {
         let command =
             ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
@@ -439,18 +447,18 @@ fn connect(
 fn settings_from_spec(
     name: &str,
     spec: &BackupSpec,
-    history: TieredRetention,
-) -> Result<ScheduleSettings, String> {
+    tiers: TieredRetentionSettings,
+) -> Result<ScheduleAndRetention, String> {
     let valid = validate(name, spec).map_err(|error| error.to_string())?;
     let schedule = Schedule::parse(&valid.schedule).map_err(|error| error.to_string())?;
     let zone = TimeZone::get(&valid.time_zone).map_err(|error| error.to_string())?;
-    Ok(ScheduleSettings {
+    Ok(ScheduleAndRetention {
         schedule_text: valid.schedule,
         schedule,
         zone,
         keep: RetentionConfig {
             policy: valid.policy,
-            history,
+            history: tiers,
         },
     })
 }

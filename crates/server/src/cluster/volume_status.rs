@@ -2,7 +2,7 @@
 
 use cluster_api::resources::{NodeBackup, VolumeStatus};
 use cluster_client::error::{api_error_message, with_timeout};
-use cluster_client::names::VOLUME_MANAGER;
+use cluster_client::object_names::VOLUME_MANAGER;
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Resource};
 use serde_json::json;
@@ -20,18 +20,18 @@ pub(crate) async fn report_status(
     node: String,
     mut report: watch::Receiver<VolumeStatus>,
 ) {
-    let all: Api<NodeBackup> = Api::all(client);
+    let api: Api<NodeBackup> = Api::all(client);
     let mut written: Option<(VolumeStatus, Instant)> = None;
     while report.changed().await.is_ok() {
         let status = report.borrow_and_update().clone();
-        let is_old = written.as_ref().is_some_and(|(before, at)| {
+        let is_unchanged = written.as_ref().is_some_and(|(before, at)| {
             let same = VolumeStatus {
                 checked_at: before.checked_at.clone(),
                 ..status.clone()
             };
             same == *before && at.elapsed() < HEARTBEAT_INTERVAL
         });
-        if is_old {
+        if is_unchanged {
             continue;
         }
         let patch = Patch::Apply(json!({
@@ -41,14 +41,14 @@ pub(crate) async fn report_status(
             "status": {"volume": status},
         }));
         let params = PatchParams::apply(VOLUME_MANAGER).force();
-        let writing = all.patch_status(&node, &params, &patch);
+        let writing = api.patch_status(&node, &params, &patch);
         let problem = match with_timeout(REQUEST_TIMEOUT, writing).await {
             Ok(_) => {
                 written = Some((status, Instant::now()));
                 continue;
             }
             // The node's backup server creates the `NodeBackup`.
-            Err(kube::Error::Api(refused)) if refused.code == 404 => continue,
+            Err(kube::Error::Api(response)) if response.code == 404 => continue,
             Err(error) => api_error_message(&error),
         };
         tracing::warn!(

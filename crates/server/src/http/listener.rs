@@ -32,10 +32,10 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Serves requests until the process exits.
-pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
+pub(crate) async fn serve(address: SocketAddr, endpoints: Arc<impl Endpoints>) {
     let listener = bind(address, "--listen").await;
-    let listens_on = listener.local_addr().unwrap_or(address);
-    tracing::info!("serving metrics on http://{listens_on}/metrics");
+    let bound = listener.local_addr().unwrap_or(address);
+    tracing::info!("serving metrics on http://{bound}/metrics");
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else {
@@ -49,15 +49,15 @@ pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
                 continue;
             }
         };
-        let answers = answers.clone();
+        let endpoints = endpoints.clone();
         tokio::spawn(async move {
-            let answer = service_fn(|request| {
-                let response = handle_request(&request, &*answers);
+            let service = service_fn(|request| {
+                let response = handle_request(&request, &*endpoints);
                 async { Ok::<_, Infallible>(response) }
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
-                .serve_connection(TokioIo::new(stream), answer);
+                .serve_connection(TokioIo::new(stream), service);
             // An error affects only this client.
             let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
             drop(permit);
@@ -103,7 +103,10 @@ fn listen_dual_stack(port: u16) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-fn handle_request(request: &Request<Incoming>, answers: &impl Endpoints) -> Response<Full<Bytes>> {
+fn handle_request(
+    request: &Request<Incoming>,
+    endpoints: &impl Endpoints,
+) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return text_response(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -112,11 +115,11 @@ fn handle_request(request: &Request<Incoming>, answers: &impl Endpoints) -> Resp
     }
     match request.uri().path() {
         "/healthz" => text_response(StatusCode::OK, "ok\n".into()),
-        "/readyz" => match answers.not_ready_reason() {
+        "/readyz" => match endpoints.not_ready_reason() {
             None => text_response(StatusCode::OK, "ok\n".into()),
             Some(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         },
-        "/metrics" => metrics(answers),
+        "/metrics" => metrics(endpoints),
         _ => text_response(
             StatusCode::NOT_FOUND,
             "not found: use /metrics, /healthz or /readyz\n".into(),
@@ -124,8 +127,8 @@ fn handle_request(request: &Request<Incoming>, answers: &impl Endpoints) -> Resp
     }
 }
 
-pub(crate) fn metrics(answers: &impl Endpoints) -> Response<Full<Bytes>> {
-    match answers.metrics() {
+pub(crate) fn metrics(endpoints: &impl Endpoints) -> Response<Full<Bytes>> {
+    match endpoints.metrics() {
         Ok(metrics) => response(StatusCode::OK, openmetrics::MEDIA_TYPE, metrics),
         Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }

@@ -91,7 +91,7 @@ impl ServerStatus {
             "Total number of verified backups deleted to free disk space for newer ones",
             [(
                 [("reason", "insufficient-space")],
-                ConstCounter::new(attempts.given_up),
+                ConstCounter::new(attempts.removed_for_space),
             )],
         )?;
         out.time(
@@ -105,7 +105,7 @@ impl ServerStatus {
     fn has_nothing_to_back_up(&self) -> bool {
         let reason = self.attempts.reason;
         matches!(reason, Some(FailureReason::NoEtcd | FailureReason::Learner))
-            && self.kept.newest.is_none()
+            && self.inventory.newest.is_none()
     }
 
     fn encode_schedule(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
@@ -129,9 +129,9 @@ impl ServerStatus {
         out.time(
             "last_success_timestamp_seconds",
             "Completion time of the most recent backup taken by this server",
-            self.kept.last_success,
+            self.inventory.last_success,
         )?;
-        let newest = self.kept.newest.as_ref();
+        let newest = self.inventory.newest.as_ref();
         out.gauge(
             "last_verified_timestamp_seconds",
             "Completion time of the most recent verified backup, or 0 if there is none",
@@ -220,7 +220,7 @@ impl ServerStatus {
     }
 
     fn encode_change_log(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
-        let changes = self.kept.changes.as_ref();
+        let changes = self.inventory.changes.as_ref();
         out.time(
             "change_log_since_timestamp_seconds",
             "Start of the period covered by the change log",
@@ -252,7 +252,7 @@ impl ServerStatus {
         out.family(
             "backups",
             "Number of verified backups, by origin and cluster",
-            self.kept
+            self.inventory
                 .lineages
                 .iter()
                 .map(|((origin, cluster_id), count)| {
@@ -266,28 +266,28 @@ impl ServerStatus {
         out.gauge(
             "unreadable_backups",
             "Number of backups with corrupt or missing metadata or files",
-            number(self.kept.unreadable.len() as u64),
+            number(self.inventory.unreadable.len() as u64),
         )?;
         out.gauge(
             "not_restorable_backups",
             "Number of unrestorable backups taken since the last verified backup",
-            number(self.kept.not_restorable.len() as u64),
+            number(self.inventory.not_restorable.len() as u64),
         )?;
         out.gauge(
             "backups_in_memory",
             "Whether backups are stored on an in-memory filesystem and would be lost on reboot",
-            flag(self.kept.in_memory.is_some()),
+            flag(self.inventory.in_memory.is_some()),
         )?;
         out.gauge(
             "held_backups",
             "Number of held backups, which are exempt from automatic deletion",
-            number(self.kept.held),
+            number(self.inventory.held),
         )?;
         out.gauge(
             "archive_complete",
             "Whether the most recent verified backup includes all control-plane files (and the \
              correct server token on k3s and RKE2)",
-            self.kept.newest.as_ref().and_then(|newest| {
+            self.inventory.newest.as_ref().and_then(|newest| {
                 flag(newest.archive_missing.is_empty() && !self.has_wrong_token())
             }),
         )?;
@@ -296,7 +296,7 @@ impl ServerStatus {
             "Whether etcd was reset or restored in the last 7 days and backups taken before \
              the reset or restore still exist",
             flag(
-                self.kept
+                self.inventory
                     .recent_previous_cluster(Timestamp::now())
                     .is_some(),
             ),
@@ -304,14 +304,14 @@ impl ServerStatus {
         out.gauge(
             "history_backups",
             "Number of verified backups retained as hourly or daily backups",
-            number(self.kept.history),
+            number(self.inventory.history),
         )?;
         out.gauge(
             "backups_disk_bytes",
             "Total disk space used by all backups, counting shared data once",
             self.used_bytes.and_then(number),
         )?;
-        let space = self.kept.space;
+        let space = self.inventory.space;
         out.gauge(
             "disk_free_bytes",
             "Free space on the backup filesystem, as reported by df",

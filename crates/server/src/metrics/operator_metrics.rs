@@ -2,8 +2,8 @@
 
 use crate::http::listener::Endpoints;
 use crate::http::openmetrics::{self, MetricsWriter, flag, number, seconds};
-use operator::options::ControllerSet;
-use operator::state::{OperatorState, SharedOperatorState};
+use operator::metrics_state::{OperatorMetricsState, SharedMetricsState};
+use operator::options::EnabledControllers;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Serves metrics and readiness from the controllers' latest state.
-pub(crate) struct OperatorMetrics(pub(crate) Arc<SharedOperatorState>);
+pub(crate) struct OperatorMetrics(pub(crate) Arc<SharedMetricsState>);
 
 impl Endpoints for OperatorMetrics {
     fn metrics(&self) -> Result<String, fmt::Error> {
@@ -30,7 +30,7 @@ impl Endpoints for OperatorMetrics {
 }
 
 #[derive(Debug)]
-struct OperatorCollector(OperatorState);
+struct OperatorCollector(OperatorMetricsState);
 
 fn gauge(value: bool) -> ConstGauge<u64> {
     ConstGauge::new(u64::from(value))
@@ -58,7 +58,7 @@ impl Collector for OperatorCollector {
             "operator_errors",
             "Total number of API server requests that were rejected or received no \
              response, by controller",
-            ControllerSet::NAMES.map(|name| {
+            EnabledControllers::NAMES.map(|name| {
                 let count = state.errors.get(name).copied().unwrap_or_default();
                 ([("controller", name)], ConstCounter::new(count))
             }),

@@ -1,17 +1,17 @@
 //! Summarizes the contents of the repository as of the last scan.
 
 use super::previous_clusters::PreviousCluster;
-use crate::plan::DEFAULT_ORIGIN;
+use crate::backup_plan::DEFAULT_ORIGIN;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::BackupMetadata;
-use policy::retention::tiers::TierCost;
+use policy::retention::tiers::TieredBackupCost;
 use policy::schedule::cron::Schedule;
 use policy::schedule::freshness;
 use policy::schedule::freshness::Freshness;
 use repository::change_log::ChangeLogCoverage;
 use repository::directory::{
-    EntryKind, FilesystemSpace, Repository, RepositoryEntry, describe_imported,
+    FilesystemSpace, Repository, RepositoryEntry, RepositoryEntryKind, describe_imported,
 };
 use repository::prune::tiered_retention_cost;
 use std::collections::BTreeMap;
@@ -47,9 +47,9 @@ pub(crate) struct Inventory {
     /// The number of verified backups kept by tiered retention.
     pub(crate) history: u64,
     /// The start time of the oldest backup kept by tiered retention.
-    pub(crate) oldest_history: Option<Timestamp>,
+    pub(crate) oldest_tiered: Option<Timestamp>,
     /// The disk space that each tiered backup costs.
-    pub(crate) history_cost: Option<TierCost>,
+    pub(crate) tier_cost: Option<TieredBackupCost>,
     /// The name and problem of each corrupt backup.
     pub(crate) unreadable: Vec<(String, String)>,
     /// The name and problem of each intact but unrestorable backup since the last verified one.
@@ -63,10 +63,10 @@ pub(crate) struct Inventory {
     // Only a `NodeBackup` shows it.
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     /// Instructions for the administrator if a restore on this node is unfinished.
-    pub(crate) waits: Option<String>,
+    pub(crate) unfinished_restore: Option<String>,
     /// The period that the change log covers.
     pub(crate) changes: Option<ChangeLogCoverage>,
-    pub(crate) former: Vec<PreviousCluster>,
+    pub(crate) previous_clusters: Vec<PreviousCluster>,
     /// The inventories of additional etcd instances, by instance name.
     pub(crate) others: BTreeMap<String, Box<Inventory>>,
 }
@@ -97,28 +97,33 @@ pub(crate) fn build_inventory(
     space: Option<FilesystemSpace>,
     now: Timestamp,
 ) -> Inventory {
-    let mut kept = Inventory {
-        history_cost: space.map(|space| tiered_retention_cost(entries, DEFAULT_ORIGIN, space)),
+    let mut inventory = Inventory {
+        tier_cost: space.map(|space| tiered_retention_cost(entries, DEFAULT_ORIGIN, space)),
         space,
         imported_summary: describe_imported(entries),
         ..Inventory::default()
     };
     for entry in entries {
-        if let EntryKind::Unreadable(problem) = &entry.kind {
-            kept.unreadable.push((entry.name.clone(), problem.clone()));
+        if let RepositoryEntryKind::Unreadable(problem) = &entry.kind {
+            inventory
+                .unreadable
+                .push((entry.name.clone(), problem.clone()));
         }
-        kept.held += u64::from(entry.held);
+        inventory.held += u64::from(entry.held);
         let (Some(record), Some(candidate)) = (entry.metadata(), entry.candidate()) else {
             continue;
         };
         if let Some(problem) = record.damage.as_ref().or(record.incomplete.as_ref()) {
-            kept.unreadable.push((entry.name.clone(), problem.clone()));
+            inventory
+                .unreadable
+                .push((entry.name.clone(), problem.clone()));
         }
         if let Some(reason) = &record.not_restorable
-            && kept.entries.is_empty()
+            && inventory.entries.is_empty()
             && !entry.is_imported()
         {
-            kept.not_restorable
+            inventory
+                .not_restorable
                 .push((entry.name.clone(), reason.clone()));
         }
         if !candidate.verified {
@@ -130,31 +135,31 @@ pub(crate) fn build_inventory(
             record: record.clone(),
         };
         if entry.is_imported() {
-            if kept.imported.len() < MAX_LISTED_BACKUPS {
-                kept.imported.push(backup());
+            if inventory.imported.len() < MAX_LISTED_BACKUPS {
+                inventory.imported.push(backup());
             }
             continue;
         }
         if candidate.history_of.is_some() {
-            kept.history += 1;
-            let oldest = kept.oldest_history.get_or_insert(record.started_at);
+            inventory.history += 1;
+            let oldest = inventory.oldest_tiered.get_or_insert(record.started_at);
             *oldest = record.started_at.min(*oldest);
         }
-        *kept
+        *inventory
             .lineages
             .entry((candidate.origin, candidate.cluster_id))
             .or_default() += 1;
         if has_passed(record.finished_at, now) {
             if record.origin == DEFAULT_ORIGIN {
-                kept.last_success.get_or_insert(record.finished_at);
+                inventory.last_success.get_or_insert(record.finished_at);
             }
-            kept.newest.get_or_insert_with(|| record.clone());
+            inventory.newest.get_or_insert_with(|| record.clone());
         }
-        if kept.entries.len() < MAX_LISTED_BACKUPS {
-            kept.entries.push(backup());
+        if inventory.entries.len() < MAX_LISTED_BACKUPS {
+            inventory.entries.push(backup());
         }
     }
-    kept
+    inventory
 }
 
 impl Inventory {
@@ -178,6 +183,8 @@ impl Inventory {
 
     /// Returns a previous cluster that ended recently, if there is one.
     pub(crate) fn recent_previous_cluster(&self, now: Timestamp) -> Option<&PreviousCluster> {
-        self.former.iter().find(|former| former.ended_recently(now))
+        self.previous_clusters
+            .iter()
+            .find(|previous| previous.ended_recently(now))
     }
 }

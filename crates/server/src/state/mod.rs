@@ -19,19 +19,19 @@ use self::inventory::{Inventory, RetainedBackup, build_inventory, scan_additiona
 use self::previous_clusters::PreviousClusterCache;
 use self::upgrade_readiness::UpgradeReadiness;
 use self::uploads::OffsiteState;
+use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
 use crate::http::listener::Endpoints;
 use crate::http::openmetrics;
-use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
 use backup::BackupRunEvent;
 use jiff::Timestamp;
 use policy::failure_reason::FailureReason;
 use policy::retention::rules::RetentionLimit;
-use policy::retention::tiers::{TierCost, TieredRetention};
+use policy::retention::tiers::{TieredBackupCost, TieredRetentionSettings};
 use policy::schedule::freshness::Freshness;
 use recovery::JournalFile;
 use recovery::journal::OperationStep;
 use repository::change_log::ChangeLog;
-use repository::directory::disk_use::CombinedUsage;
+use repository::directory::disk_usage::DiskUsageAccumulator;
 use repository::directory::{Repository, RepositoryError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -72,9 +72,9 @@ pub(crate) struct RunStats {
     /// The error message of the last run, if it failed.
     pub(crate) problem: Option<String>,
     /// The number of verified backups deleted to free disk space.
-    pub(crate) given_up: u64,
+    pub(crate) removed_for_space: u64,
     /// The most recent messages about backups deleted to free disk space.
-    pub(crate) news_of_given_up: VecDeque<String>,
+    pub(crate) removal_messages: VecDeque<String>,
 }
 
 /// An additional etcd instance on the node, which stores only some resources, such as Events.
@@ -91,7 +91,7 @@ pub(crate) struct AdditionalEtcdState {
 
 /// The measured disk usage of a set of backups.
 struct MeasuredUsage {
-    places: Vec<PathBuf>,
+    paths: Vec<PathBuf>,
     bytes: u64,
     /// How long the measurement took.
     took: Duration,
@@ -105,7 +105,7 @@ pub(crate) struct ServerStatus {
     /// Whether another server holds the server lock.
     pub(crate) standby: bool,
     pub(crate) attempts: RunStats,
-    pub(crate) kept: Inventory,
+    pub(crate) inventory: Inventory,
     /// The total disk space used by all backups.
     pub(crate) used_bytes: Option<u64>,
     pub(crate) reserve_bytes: Option<u64>,
@@ -120,20 +120,20 @@ pub(crate) struct ServerStatus {
 }
 
 pub(crate) struct ServerState {
-    fixed: StaticConfig,
+    config: StaticConfig,
     plan: watch::Receiver<BackupPlan>,
     standby: AtomicBool,
     /// Whether the server lock has been checked at least once.
-    seat_is_known: AtomicBool,
+    lock_checked: AtomicBool,
     state: Mutex<(RunStats, Inventory)>,
     used: Mutex<Option<MeasuredUsage>>,
-    former: PreviousClusterCache,
+    previous_clusters: PreviousClusterCache,
     /// The error of the last run, if any, for each additional etcd instance found since startup.
     other_runs: Mutex<BTreeMap<String, Option<String>>>,
     offsite: Mutex<Option<OffsiteState>>,
     change_log_problem: Mutex<Option<String>>,
     /// The key prefixes excluded from the change log. `None` until they are known.
-    left_out_of_changes: Mutex<Option<Vec<String>>>,
+    change_log_exclusions: Mutex<Option<Vec<String>>>,
     pub(crate) defragment: DefragmentState,
     /// The snapshot source set by the annotation on the `Backup`. It overrides the flag.
     pub(crate) source: watch::Sender<Option<policy::metadata::SnapshotSource>>,
@@ -141,38 +141,38 @@ pub(crate) struct ServerState {
     next_upgrade: Mutex<Option<UpgradeReadiness>>,
     changed: Notify,
     /// Whether a scan of the repository has been attempted.
-    looked: watch::Sender<bool>,
+    scanned: watch::Sender<bool>,
 }
 
 impl ServerState {
-    pub(crate) fn new(fixed: StaticConfig, plan: watch::Receiver<BackupPlan>) -> Self {
+    pub(crate) fn new(config: StaticConfig, plan: watch::Receiver<BackupPlan>) -> Self {
         ServerState {
-            fixed,
+            config,
             plan,
             standby: AtomicBool::new(false),
-            seat_is_known: AtomicBool::new(false),
+            lock_checked: AtomicBool::new(false),
             state: Mutex::default(),
             used: Mutex::default(),
-            former: PreviousClusterCache::default(),
+            previous_clusters: PreviousClusterCache::default(),
             other_runs: Mutex::default(),
             offsite: Mutex::default(),
-            left_out_of_changes: Mutex::default(),
+            change_log_exclusions: Mutex::default(),
             change_log_problem: Mutex::default(),
             defragment: DefragmentState::default(),
             source: watch::Sender::new(None),
             next_upgrade: Mutex::default(),
             changed: Notify::new(),
-            looked: watch::Sender::new(false),
+            scanned: watch::Sender::new(false),
         }
     }
 
     /// Returns a receiver that is notified after each scan of the repository.
     pub(crate) fn subscribe_to_scans(&self) -> watch::Receiver<bool> {
-        self.looked.subscribe()
+        self.scanned.subscribe()
     }
 
     pub(crate) fn repository(&self) -> &Path {
-        &self.fixed.repository
+        &self.config.repository
     }
 
     pub(crate) fn plan(&self) -> BackupPlan {
@@ -180,18 +180,18 @@ impl ServerState {
     }
 
     pub(crate) async fn wait_for_first_scan(&self) {
-        let _ = self.subscribe_to_scans().wait_for(|looked| *looked).await;
+        let _ = self.subscribe_to_scans().wait_for(|scanned| *scanned).await;
     }
 
     /// Returns whether this server is responsible for the node, that is, known not to be on
     /// standby.
     pub(crate) fn is_active(&self) -> bool {
-        self.seat_is_known.load(Ordering::Relaxed) && !self.standby.load(Ordering::Relaxed)
+        self.lock_checked.load(Ordering::Relaxed) && !self.standby.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_standby(&self, standby: bool) {
         let before = self.standby.swap(standby, Ordering::Relaxed);
-        let was_known = self.seat_is_known.swap(true, Ordering::Relaxed);
+        let was_known = self.lock_checked.swap(true, Ordering::Relaxed);
         if !was_known || before != standby {
             self.changed.notify_one();
         }
@@ -255,10 +255,10 @@ impl ServerState {
     }
 
     /// Stores the result of an upgrade check. Returns whether the findings have changed.
-    pub(crate) fn set_upgrade_readiness(&self, found: UpgradeReadiness) -> bool {
-        let before = locked(&self.next_upgrade).replace(found.clone());
+    pub(crate) fn set_upgrade_readiness(&self, readiness: UpgradeReadiness) -> bool {
+        let before = locked(&self.next_upgrade).replace(readiness.clone());
         self.changed.notify_one();
-        before.is_none_or(|before| !before.has_same_findings(&found))
+        before.is_none_or(|before| !before.has_same_findings(&readiness))
     }
 
     /// Returns the newest verified backup of the main etcd instance.
@@ -278,12 +278,12 @@ impl ServerState {
         } else {
             tracing::info!("{event}");
         }
-        if matches!(event, BackupRunEvent::GivenUp(_)) {
+        if matches!(event, BackupRunEvent::RemovedForSpace(_)) {
             let attempts = &mut self.state().0;
-            attempts.given_up += 1;
-            attempts.news_of_given_up.push_back(event.to_string());
-            while attempts.news_of_given_up.len() > MAX_DELETION_MESSAGES {
-                attempts.news_of_given_up.pop_front();
+            attempts.removed_for_space += 1;
+            attempts.removal_messages.push_back(event.to_string());
+            while attempts.removal_messages.len() > MAX_DELETION_MESSAGES {
+                attempts.removal_messages.pop_front();
             }
             self.changed.notify_one();
         }
@@ -294,20 +294,23 @@ impl ServerState {
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) fn deleted_for_space(&self) -> (u64, VecDeque<String>) {
         let attempts = &self.state().0;
-        (attempts.given_up, attempts.news_of_given_up.clone())
+        (
+            attempts.removed_for_space,
+            attempts.removal_messages.clone(),
+        )
     }
 
     /// Scans the repository periodically. A hung disk blocks at most one scan thread.
     pub(crate) async fn watch_repository(self: std::sync::Arc<Self>) {
-        let mut looking = None;
+        let mut pending = None;
         let mut measuring: Option<JoinHandle<()>> = None;
         loop {
-            let mut look = looking.take().unwrap_or_else(|| {
+            let mut scan = pending.take().unwrap_or_else(|| {
                 let state = self.clone();
                 tokio::task::spawn_blocking(move || state.scan_repository())
             });
             // On failure, keep the last known inventory and report the problem with it.
-            match tokio::time::timeout(SCAN_TIMEOUT, &mut look).await {
+            match tokio::time::timeout(SCAN_TIMEOUT, &mut scan).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => {
                     self.state().1.problem = Some(
@@ -322,10 +325,10 @@ impl ServerState {
                          be out of date",
                         SCAN_TIMEOUT.as_secs()
                     ));
-                    looking = Some(look);
+                    pending = Some(scan);
                 }
             }
-            self.looked.send_replace(true);
+            self.scanned.send_replace(true);
             if measuring.as_ref().is_none_or(JoinHandle::is_finished) {
                 let state = self.clone();
                 measuring = Some(tokio::task::spawn_blocking(move || {
@@ -337,7 +340,7 @@ impl ServerState {
     }
 
     fn unfinished_restore_message(&self) -> Option<String> {
-        let journal = JournalFile::for_node(&self.fixed.host_root).read();
+        let journal = JournalFile::for_node(&self.config.host_root).read();
         // `cluster-restore` reports an unreadable journal.
         let journal = journal.ok()??;
         Some(match journal.next {
@@ -360,32 +363,36 @@ impl ServerState {
     /// rate-limited and is skipped unless the list of backups has changed.
     fn measure_disk_usage(&self) {
         const DUTY_CYCLE_DIVISOR: u32 = 60;
-        let all = Repository::open_as_owner(&self.fixed.repository)
+        let repositories = Repository::open_as_owner(&self.config.repository)
             .and_then(Repository::with_additional_etcds);
-        let mut ours = Vec::new();
-        let Ok(all) = all else { return };
-        for repository in all {
+        let mut retained = Vec::new();
+        let Ok(repositories) = repositories else {
+            return;
+        };
+        for repository in repositories {
             let Ok(entries) = repository.entries() else {
                 return;
             };
             let backups = entries.into_iter().filter(|entry| entry.backup().is_some());
-            ours.extend(backups.map(|entry| (repository.clone(), entry)));
+            retained.extend(backups.map(|entry| (repository.clone(), entry)));
         }
-        let places = ours.iter().map(|(of, entry)| of.root().join(&entry.name));
-        let places: Vec<_> = places.collect();
+        let paths = retained
+            .iter()
+            .map(|(repo, entry)| repo.root().join(&entry.name));
+        let paths: Vec<_> = paths.collect();
         let is_due = locked(&self.used).as_ref().is_none_or(|used| {
-            used.places != places && used.since.elapsed() >= used.took * DUTY_CYCLE_DIVISOR
+            used.paths != paths && used.since.elapsed() >= used.took * DUTY_CYCLE_DIVISOR
         });
         if !is_due {
             return;
         }
         let started = Instant::now();
-        let mut space = CombinedUsage::default();
-        for (repository, entry) in &ours {
+        let mut space = DiskUsageAccumulator::default();
+        for (repository, entry) in &retained {
             space.add(repository, entry, &|| ());
         }
         *locked(&self.used) = Some(MeasuredUsage {
-            places,
+            paths,
             bytes: space.bytes(),
             took: started.elapsed(),
             since: Instant::now(),
@@ -393,25 +400,29 @@ impl ServerState {
     }
 
     fn scan_repository(&self) {
-        let opened = Repository::open_as_owner(&self.fixed.repository).and_then(|all| {
+        let opened = Repository::open_as_owner(&self.config.repository).and_then(|repository| {
             let now = Timestamp::now();
-            let entries = all.entries()?;
-            let of_others = all.additional_etcds()?.into_iter();
-            let of_others =
-                of_others.map(|(name, all)| (name, Box::new(scan_additional_instance(&all, now))));
+            let entries = repository.entries()?;
+            let others = repository.additional_etcds()?.into_iter();
+            let others = others.map(|(name, repository)| {
+                (name, Box::new(scan_additional_instance(&repository, now)))
+            });
             Ok::<_, RepositoryError>(Inventory {
-                others: of_others.collect(),
-                waits: self.unfinished_restore_message(),
-                changes: ChangeLog::for_repository(&all).coverage().ok().flatten(),
-                in_memory: all.memory_warning(),
-                former: self.former.load(&all, &entries),
-                ..build_inventory(&entries, Some(all.space()?), now)
+                others: others.collect(),
+                unfinished_restore: self.unfinished_restore_message(),
+                changes: ChangeLog::for_repository(&repository)
+                    .coverage()
+                    .ok()
+                    .flatten(),
+                in_memory: repository.memory_warning(),
+                previous_clusters: self.previous_clusters.load(&repository, &entries),
+                ..build_inventory(&entries, Some(repository.space()?), now)
             })
         });
-        let kept = match opened {
-            Ok(kept) => kept,
+        let inventory = match opened {
+            Ok(inventory) => inventory,
             // The first backup run creates the directory.
-            Err(RepositoryError::NotADirectory { .. }) if !self.fixed.repository.exists() => {
+            Err(RepositoryError::NotADirectory { .. }) if !self.config.repository.exists() => {
                 Inventory::default()
             }
             // Keep the last known inventory, as for a hung disk.
@@ -422,8 +433,8 @@ impl ServerState {
         };
         let now = Timestamp::now();
         let was_off = self.status(now).tiers_inactive_reason().is_some();
-        let imported = kept.imported_summary.clone();
-        let before = std::mem::replace(&mut self.state().1, kept);
+        let imported = inventory.imported_summary.clone();
+        let before = std::mem::replace(&mut self.state().1, inventory);
         if let Some(names) = imported
             .as_ref()
             .filter(|_| before.imported_summary != imported)
@@ -433,37 +444,38 @@ impl ServerState {
                  backup freshness checks and will not be uploaded or copied to a volume"
             );
         }
-        if let Some(why) = self
+        if let Some(reason) = self
             .status(now)
             .tiers_inactive_reason()
             .filter(|_| !was_off)
         {
-            tracing::info!("hourly and daily backups are not being retained: {why}");
+            tracing::info!("hourly and daily backups are not being retained: {reason}");
         }
     }
 
     #[cfg(feature = "kubernetes")]
     pub(crate) fn set_change_log_exclusions(&self, prefixes: Vec<String>) {
-        *locked(&self.left_out_of_changes) = Some(prefixes);
+        *locked(&self.change_log_exclusions) = Some(prefixes);
     }
 
     pub(crate) fn change_log_exclusions(&self) -> Option<Vec<String>> {
-        locked(&self.left_out_of_changes).clone()
+        locked(&self.change_log_exclusions).clone()
     }
 
     pub(crate) fn status(&self, now: Timestamp) -> ServerStatus {
-        let (attempts, kept) = self.state().clone();
+        let (attempts, inventory) = self.state().clone();
         let plan = self.plan();
         let settings = plan.settings();
         let reserve_bytes = self
-            .fixed
+            .config
             .reserve_bytes
-            .or(kept.space.map(|space| space.default_reserve_bytes()));
+            .or(inventory.space.map(|space| space.default_reserve_bytes()));
         ServerStatus {
             reserve_bytes,
-            next_due: settings.and_then(|set| set.schedule.next_after(now, &set.zone)),
-            freshness: settings.map(|set| kept.freshness(&set.schedule, &set.zone, now)),
-            others: self.additional_instances(&kept, settings, now),
+            next_due: settings.and_then(|active| active.schedule.next_after(now, &active.zone)),
+            freshness: settings
+                .map(|active| inventory.freshness(&active.schedule, &active.zone, now)),
+            others: self.additional_instances(&inventory, settings, now),
             offsite: locked(&self.offsite).clone().map(|offsite| {
                 let stale_at = offsite.stale_at(settings);
                 (offsite, stale_at)
@@ -475,33 +487,36 @@ impl ServerState {
             standby: self.standby.load(Ordering::Relaxed),
             plan,
             attempts,
-            kept,
+            inventory,
         }
     }
 
     /// Returns the additional etcd instances that were discovered or have backups.
     fn additional_instances(
         &self,
-        kept: &Inventory,
-        settings: Option<&ScheduleSettings>,
+        inventory: &Inventory,
+        settings: Option<&ScheduleAndRetention>,
         now: Timestamp,
     ) -> Vec<AdditionalEtcdState> {
         let runs = locked(&self.other_runs);
-        let names: BTreeSet<_> = runs.keys().chain(kept.others.keys()).collect();
+        let names: BTreeSet<_> = runs.keys().chain(inventory.others.keys()).collect();
         let others = names.into_iter().map(|name| {
             let run = runs.get(name);
-            let nothing = Inventory::default();
-            let kept = kept.others.get(name).map_or(&nothing, |kept| kept);
-            let problem = kept.problem.clone();
+            let empty = Inventory::default();
+            let inventory = inventory
+                .others
+                .get(name)
+                .map_or(&empty, |inventory| inventory);
+            let problem = inventory.problem.clone();
             AdditionalEtcdState {
                 name: name.clone(),
-                newest: kept.entries.first().cloned(),
-                kept: kept.lineages.values().sum(),
+                newest: inventory.entries.first().cloned(),
+                kept: inventory.lineages.values().sum(),
                 problem: problem.or_else(|| run.cloned().flatten()),
                 // An instance that has left the node has nothing to back up.
                 freshness: settings
                     .filter(|_| run.is_some())
-                    .map(|set| kept.freshness(&set.schedule, &set.zone, now)),
+                    .map(|active| inventory.freshness(&active.schedule, &active.zone, now)),
             }
         });
         others.collect()
@@ -521,33 +536,34 @@ impl Endpoints for ServerState {
 impl ServerStatus {
     /// Returns whether the server token in the newest backup does not match its snapshot.
     pub(crate) fn has_wrong_token(&self) -> bool {
-        let found = self.next_upgrade.as_ref();
-        found.is_some_and(|found| found.wrong_token.is_some())
+        let readiness = self.next_upgrade.as_ref();
+        readiness.is_some_and(|readiness| readiness.wrong_token.is_some())
     }
 
     /// Returns why tiered retention is inactive even though the user has not disabled it.
     pub(crate) fn tiers_inactive_reason(&self) -> Option<&'static str> {
         let keep = self.plan.settings()?.keep;
         // The first backup has no other backup to share data with.
-        let of_own = self.kept.lineages.iter();
-        let of_own = of_own.filter(|((origin, _), _)| origin == DEFAULT_ORIGIN);
-        let has_several = of_own.map(|(_, number)| *number).sum::<u64>() > 1;
-        let is_wanted = keep.history == TieredRetention::DEFAULT
+        let scheduled = self.inventory.lineages.iter();
+        let scheduled = scheduled.filter(|((origin, _), _)| origin == DEFAULT_ORIGIN);
+        let has_several = scheduled.map(|(_, number)| *number).sum::<u64>() > 1;
+        let is_enabled = keep.history == TieredRetentionSettings::DEFAULT
             && matches!(keep.policy, RetentionLimit::Number(_))
             && has_several;
-        let newest = self.kept.newest.as_ref();
+        let newest = self.inventory.newest.as_ref();
         let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes);
-        let has_room = self
-            .kept
+        let has_space = self
+            .inventory
             .space
             .is_none_or(|space| space.has_space_for_tiers(newest_bytes));
-        if is_wanted && !has_room {
+        if is_enabled && !has_space {
             return Some(
                 "the backup disk has less than 20% free space; free up space or use a larger disk",
             );
         }
-        let has_no_place = self.kept.history_cost == Some(TierCost::WholeBackups { fitting: 0 });
-        (is_wanted && has_no_place).then_some(
+        let none_fit =
+            self.inventory.tier_cost == Some(TieredBackupCost::FullBackups { fitting: 0 });
+        (is_enabled && none_fit).then_some(
             "each backup uses more than 10% of the disk, and the filesystem cannot share data \
              between backups. Use a larger disk, or a filesystem that supports reflinks (btrfs or \
              XFS). To retain hourly and daily backups anyway, set --keep-hourly and --keep-daily \
@@ -561,11 +577,11 @@ impl ServerStatus {
         if self.plan.settings().is_none() || self.standby {
             return None;
         }
-        let with_problem = |what: &str| match (&self.kept.problem, &self.attempts.problem) {
-            (Some(problem), _) | (None, Some(problem)) => format!("{what}: {problem}"),
-            (None, None) => what.to_string(),
+        let with_problem = |summary: &str| match (&self.inventory.problem, &self.attempts.problem) {
+            (Some(problem), _) | (None, Some(problem)) => format!("{summary}: {problem}"),
+            (None, None) => summary.to_string(),
         };
-        match (&self.kept.newest, self.freshness) {
+        match (&self.inventory.newest, self.freshness) {
             (None, _) => Some(with_problem("no verified backup exists")),
             (Some(newest), Some(Freshness::Stale { .. })) => Some(with_problem(&format!(
                 "the most recent verified backup (completed at {}) is stale because at least two \

@@ -13,7 +13,7 @@ pub(crate) struct PreviousCluster {
     /// The name of the cluster's newest backup.
     pub(crate) backup: String,
     /// A description of the incarnation for the user.
-    pub(crate) life: String,
+    pub(crate) description: String,
     pub(crate) ended: Timestamp,
 }
 
@@ -39,21 +39,27 @@ impl PreviousClusterCache {
         let entries = &local.cloned().collect::<Vec<_>>();
         let backups = entries.iter().filter(|entry| entry.metadata().is_some());
         let names: Vec<_> = backups.map(|entry| entry.name.clone()).collect();
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.0 != names
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.0 != names
             && let Ok(timeline) = Timeline::load(repository, entries)
         {
-            let former = timeline.incarnations().into_iter().filter_map(|(_, life)| {
-                let backup = life.newest.clone().filter(|_| !life.is_running)?;
-                let (ended, life) = (life.until, life.to_string());
-                Some(PreviousCluster {
-                    backup,
-                    life,
-                    ended,
-                })
-            });
-            *known = (names, former.collect());
+            let previous = timeline
+                .incarnations()
+                .into_iter()
+                .filter_map(|(_, incarnation)| {
+                    let backup = incarnation
+                        .newest
+                        .clone()
+                        .filter(|_| !incarnation.is_running)?;
+                    let (ended, incarnation) = (incarnation.until, incarnation.to_string());
+                    Some(PreviousCluster {
+                        backup,
+                        description: incarnation,
+                        ended,
+                    })
+                });
+            *cache = (names, previous.collect());
         }
-        known.1.clone()
+        cache.1.clone()
     }
 }

@@ -16,7 +16,7 @@ fn not_ready_without_verified_backup() {
         reserve_bytes: None,
         host_root: "/no/such/directory".into(),
     };
-    let settings = ScheduleSettings {
+    let settings = ScheduleAndRetention {
         schedule_text: "*/5 * * * *".into(),
         schedule: Schedule::parse("*/5 * * * *").unwrap(),
         zone: TimeZone::UTC,

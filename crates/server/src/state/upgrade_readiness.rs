@@ -28,22 +28,22 @@ impl UpgradeReadiness {
             == (&other.to, &other.blocked_by, &other.wrong_token)
     }
 
-    pub(crate) fn new(answer: &UpgradeReport) -> Self {
+    pub(crate) fn new(report: &UpgradeReport) -> Self {
         // Many clusters have a strict PodDisruptionBudget, which matters only during a node drain.
-        let blocking = answer
+        let blocking = report
             .findings
             .iter()
-            .filter(|one| one.blocks && one.check != DISRUPTION_BUDGETS);
-        let blocking = blocking.map(|one| format!("{}: {}", one.check, one.subject));
-        let token = answer
+            .filter(|finding| finding.blocks && finding.check != DISRUPTION_BUDGETS);
+        let blocking = blocking.map(|finding| format!("{}: {}", finding.check, finding.subject));
+        let token = report
             .findings
             .iter()
-            .find(|one| one.check == BOOTSTRAP_TOKEN);
+            .find(|finding| finding.check == BOOTSTRAP_TOKEN);
         UpgradeReadiness {
             checked_at: Timestamp::now(),
-            to: answer.to.clone(),
+            to: report.to.clone(),
             blocked_by: blocking.take(MAX_REPORTED_FINDINGS).collect(),
-            wrong_token: token.map(|one| one.problem.clone()),
+            wrong_token: token.map(|finding| finding.problem.clone()),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Holds the state of off-site uploads, for metrics and the `NodeBackup`.
 
 use super::inventory::Inventory;
+use crate::backup_plan::ScheduleAndRetention;
 use crate::http::openmetrics::{MetricsWriter, seconds};
-use crate::plan::ScheduleSettings;
 use jiff::Timestamp;
 use policy::schedule::uploads::{ZonedSchedule, stale_at};
 use prometheus_client::metrics::counter::ConstCounter;
@@ -37,12 +37,12 @@ pub(crate) struct OffsiteCheckStatus {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OffsiteState {
     /// The destination URL.
-    pub(crate) place: String,
+    pub(crate) url: String,
     /// The upload schedule. `None` if the configuration is invalid.
-    pub(crate) times: Option<ZonedSchedule>,
+    pub(crate) schedule: Option<ZonedSchedule>,
     pub(crate) last: Option<UploadedBackup>,
     /// When the first backup since the last upload was verified. It may have been pruned since.
-    pub(crate) waits_since: Option<Timestamp>,
+    pub(crate) pending_since: Option<Timestamp>,
     /// The node's public signing key, hex-encoded.
     pub(crate) signer: String,
     /// When an administrator last verified that the off-site backups can be decrypted.
@@ -56,39 +56,39 @@ pub(crate) struct OffsiteState {
 }
 
 impl OffsiteState {
-    pub(crate) fn new(place: String, times: Option<ZonedSchedule>) -> Self {
+    pub(crate) fn new(url: String, schedule: Option<ZonedSchedule>) -> Self {
         OffsiteState {
-            place,
-            times,
+            url,
+            schedule,
             ..OffsiteState::default()
         }
     }
 
-    /// Updates `waits_since` from the backups that have not been uploaded yet.
-    pub(crate) fn update_pending(&mut self, kept: &Inventory) {
+    /// Updates `pending_since` from the backups that have not been uploaded yet.
+    pub(crate) fn update_pending(&mut self, inventory: &Inventory) {
         let last = self.last.as_ref();
-        let without_copy = kept
+        let pending = inventory
             .entries
             .iter()
             .take_while(|backup| last.is_none_or(|last| backup.name != last.name));
-        let oldest = without_copy.last().map(|backup| backup.record.finished_at);
-        self.waits_since = oldest.map(|oldest| self.waits_since.unwrap_or(oldest));
+        let oldest = pending.last().map(|backup| backup.record.finished_at);
+        self.pending_since = oldest.map(|oldest| self.pending_since.unwrap_or(oldest));
     }
 
     /// Returns when the off-site backups become stale, or `None` if the schedule has no future runs
     /// or there has been nothing to upload yet.
-    pub(crate) fn stale_at(&self, backups: Option<&ScheduleSettings>) -> Option<Timestamp> {
+    pub(crate) fn stale_at(&self, backups: Option<&ScheduleAndRetention>) -> Option<Timestamp> {
         let copied_at = self.last.as_ref().map(|last| last.copied_at);
         let backups = backups.map(|backups| ZonedSchedule {
             schedule: backups.schedule.clone(),
             zone: backups.zone.clone(),
         });
-        let since = copied_at.or(self.waits_since)?;
+        let since = copied_at.or(self.pending_since)?;
         stale_at(
-            self.times.as_ref()?,
+            self.schedule.as_ref()?,
             backups.as_ref(),
             since,
-            self.waits_since,
+            self.pending_since,
         )
     }
 
@@ -118,7 +118,7 @@ impl OffsiteState {
             "offsite_sent_bytes",
             "Total bytes uploaded for off-site backups",
             [(
-                [("place", self.place.as_str())],
+                [("place", self.url.as_str())],
                 ConstCounter::new(self.sent_bytes),
             )],
         )?;

@@ -3,19 +3,19 @@
 //!
 //! A change log failure never fails a backup.
 
-use crate::plan::DEFAULT_ORIGIN;
+use crate::backup_plan::DEFAULT_ORIGIN;
 use crate::state::ServerState;
-use crate::tasks::catch_up_limit::CatchUpLimit;
-use backup::change_feed::follower::{Follower, FollowerConnection};
-use backup::node::NodeOptions;
-use backup::stop::{Stop, UntilStopped};
+use crate::tasks::change_log_throttle::CatchUpLimit;
+use backup::change_feed::follower::{ChangeFeedConnection, ChangeFeedFollower};
+use backup::node_discovery::NodeDiscoveryOptions;
+use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use disk::DiskWatchdog;
 use disk::progress::{NoopMonitor, SharedMonitor};
 use jiff::Timestamp;
 use policy::metadata::Trigger;
 use policy::schedule::scheduler::retry_delay;
 use repository::change_log::{
-    ChangeLog, ChangeLogError, IngestSummary, SyncRequests, ingest_backup, run_maintenance,
+    ChangeLog, ChangeLogError, ChangeLogSyncRequests, IngestSummary, ingest_backup, run_maintenance,
 };
 use repository::directory::Repository;
 use std::path::Path;
@@ -47,12 +47,12 @@ fn flush_interval() -> Duration {
 }
 
 pub(crate) struct ChangeLogTask<'s> {
-    pub(crate) node: &'s NodeOptions,
+    pub(crate) node: &'s NodeDiscoveryOptions,
     pub(crate) backup_path: &'s Path,
-    pub(crate) stop: &'s Stop,
+    pub(crate) stop: &'s StopSignal,
     pub(crate) state: &'s ServerState,
     /// Held while a snapshot is read, because the disk may have space for only one at a time.
-    pub(crate) writes: &'s Mutex<()>,
+    pub(crate) write_lock: &'s Mutex<()>,
     /// Asks [`Self::run`] to write the pending changes and return.
     pub(crate) finish: Notify,
 }
@@ -61,14 +61,14 @@ pub(crate) struct ChangeLogTask<'s> {
 struct TaskState {
     /// A separate watchdog, so that a hang in this task does not fail backups.
     disk: DiskWatchdog,
-    follower: Option<Follower>,
+    follower: Option<ChangeFeedFollower>,
     /// The newest backup that the log has tried to read.
     backup: Option<String>,
     /// Why the log cannot continue without a snapshot.
     snapshot_reason: Option<String>,
     limit: CatchUpLimit,
     /// A persistent error that suspends snapshots until the log has read a new backup.
-    lasting_problem: Option<String>,
+    persistent_problem: Option<String>,
     /// Whether the current attempt has brought the log up to date.
     is_current: bool,
     failures: u32,
@@ -96,7 +96,7 @@ impl<E: Into<ChangeLogError>> From<E> for Interruption {
 /// Formats `problem` without the duration of a disk hang, so that it is logged only once.
 fn problem_message(problem: &ChangeLogError) -> String {
     match problem {
-        ChangeLogError::DiskHangs(hangs) => hangs.as_first_reported().to_string(),
+        ChangeLogError::DiskHang(error) => error.as_first_reported().to_string(),
         problem => problem.to_string(),
     }
 }
@@ -164,9 +164,9 @@ impl ChangeLogTask<'_> {
     /// Waits until `delay` has elapsed, a new backup exists or a command requests a flush.
     async fn wait(&self, state: &mut TaskState, delay: Duration) {
         let until = Instant::now() + delay;
-        let mut reads = self.state.subscribe_to_scans();
+        let mut scans = self.state.subscribe_to_scans();
         while Instant::now() < until {
-            let _ = tokio::time::timeout(POLL_INTERVAL, reads.changed()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, scans.changed()).await;
             let newest = self.state.newest_backup().map(|newest| newest.name);
             let is_new = newest.is_some() && newest != state.backup;
             if self.state.is_active() && (is_new || !self.flush_requests(state).await.is_empty()) {
@@ -184,7 +184,7 @@ impl ChangeLogTask<'_> {
         let mut stalled_since: Option<Instant> = None;
         while self.state.is_active() {
             // Read requests before syncing, so that the flush covers all changes made before them.
-            let wishes = self.flush_requests(state).await;
+            let requests = self.flush_requests(state).await;
             let Some(follower) = &mut state.follower else {
                 break;
             };
@@ -198,13 +198,13 @@ impl ChangeLogTask<'_> {
             let has_just_stalled = stall.is_some() && stalled_since.is_none();
             stalled_since = stall.as_ref().and(stalled_since.or(Some(Instant::now())));
             let is_due = flushed_at.is_none_or(|at| at.elapsed() >= flush_interval());
-            if is_due || has_just_stalled || !wishes.is_empty() {
+            if is_due || has_just_stalled || !requests.is_empty() {
                 warn_about_breaks(&follower.flush().await?);
                 let unrecorded = follower
                     .has_unrecorded_break()
                     .then(|| UNRECORDED_BREAK_MESSAGE.into());
                 let problem = stall.as_ref().map(problem_message).or(unrecorded);
-                answer_flush_requests(wishes, problem, &state.disk).await;
+                answer_flush_requests(requests, problem, &state.disk).await;
             }
             if is_due {
                 flushed_at = Some(Instant::now());
@@ -212,8 +212,9 @@ impl ChangeLogTask<'_> {
                 follower.resume();
                 (state.is_current, state.failures) = (true, 0);
                 // An election or a short defragmentation is not a problem.
-                let is_lasting = stalled_since.is_some_and(|at| at.elapsed() >= flush_interval());
-                match stall.filter(|_| is_lasting).map_or(tidied, Err) {
+                let is_persistent =
+                    stalled_since.is_some_and(|at| at.elapsed() >= flush_interval());
+                match stall.filter(|_| is_persistent).map_or(tidied, Err) {
                     Ok(()) => {
                         state.logged = None;
                         self.state.set_change_log_problem(None);
@@ -258,10 +259,10 @@ impl ChangeLogTask<'_> {
             let (backup, reserve) = ((&*unread.name, &unread.record), self.node.reserve_bytes);
             let (monitor, now) = (self.monitor(), Timestamp::now);
             match ingest_backup(&log, &repository, backup, reserve, now, &disk, &monitor).await {
-                Ok(taken) if taken.records == 0 => state.lasting_problem = None,
-                Ok(taken) => {
-                    warn_about_breaks(&taken);
-                    (state.snapshot_reason, state.lasting_problem) = (None, None);
+                Ok(summary) if summary.records == 0 => state.persistent_problem = None,
+                Ok(summary) => {
+                    warn_about_breaks(&summary);
+                    (state.snapshot_reason, state.persistent_problem) = (None, None);
                     // Without a watch, nothing else would apply the log's retention.
                     if state.failures > 0 {
                         self.tidy(&log, &disk).await?;
@@ -281,14 +282,14 @@ impl ChangeLogTask<'_> {
         let (disk, monitor, now) = (state.disk.clone(), self.monitor(), Timestamp::now);
         let node = self.node.clone();
         let discover = move || node.backup_settings(DEFAULT_ORIGIN, Trigger::Schedule);
-        let found = disk.run("reading the node's files", discover).await?;
-        let settings = found.map_err(|_| Interruption::NotReady)?.main.into();
+        let discovered = disk.run("reading the node's files", discover).await?;
+        let settings = discovered.map_err(|_| Interruption::NotReady)?.main.into();
         let Some(reason) = state.snapshot_reason.clone() else {
-            let connected = FollowerConnection::new(log.clone(), settings, now, &disk).await?;
+            let connected = ChangeFeedConnection::new(log.clone(), settings, now, &disk).await?;
             state.follower = Some(connected.replay().await?);
             return Ok(log);
         };
-        if let Some(problem) = &state.lasting_problem {
+        if let Some(problem) = &state.persistent_problem {
             return Err(Interruption::WaitingForBackup(problem.clone()));
         }
         let delay = state.limit.delay(Instant::now());
@@ -296,30 +297,30 @@ impl ChangeLogTask<'_> {
             return Err(Interruption::RateLimited(delay));
         }
         tokio::time::sleep(delay).await;
-        let connected = FollowerConnection::new(log.clone(), settings, now, &disk).await?;
-        let _turn = match self.writes.try_lock() {
-            Ok(turn) => turn,
+        let connected = ChangeFeedConnection::new(log.clone(), settings, now, &disk).await?;
+        let _guard = match self.write_lock.try_lock() {
+            Ok(guard) => guard,
             Err(_) => {
-                let turn = self.writes.lock().await;
+                let guard = self.write_lock.lock().await;
                 // The backup that just finished may contain changes that etcd has since compacted.
-                let mut reads = self.state.subscribe_to_scans();
+                let mut scans = self.state.subscribe_to_scans();
                 self.state.request_scan();
-                let _ = tokio::time::timeout(MAX_SILENT_DELAY, reads.changed()).await;
+                let _ = tokio::time::timeout(MAX_SILENT_DELAY, scans.changed()).await;
                 self.open(state).await?;
-                turn
+                guard
             }
         };
         tracing::info!("the change log is catching up from a snapshot: {reason}");
-        let began = Instant::now();
+        let started = Instant::now();
         let caught_up = connected.catch_up(&repository, &monitor).await;
-        state.limit.record(began, began.elapsed());
-        let lasting = caught_up
+        state.limit.record(started, started.elapsed());
+        let persistent = caught_up
             .as_ref()
             .err()
             .filter(|error| error.is_persistent());
-        state.lasting_problem = lasting.map(problem_message);
-        let (follower, taken) = caught_up?;
-        warn_about_breaks(&taken);
+        state.persistent_problem = persistent.map(problem_message);
+        let (follower, summary) = caught_up?;
+        warn_about_breaks(&summary);
         (state.follower, state.snapshot_reason) = (Some(follower), None);
         Ok(log)
     }
@@ -333,17 +334,17 @@ impl ChangeLogTask<'_> {
     }
 
     fn monitor(&self) -> SharedMonitor {
-        Arc::new(UntilStopped(self.stop.clone(), NoopMonitor))
+        Arc::new(StopSignalMonitor(self.stop.clone(), NoopMonitor))
     }
 
     /// Returns the pending flush requests from commands.
-    async fn flush_requests(&self, state: &TaskState) -> SyncRequests {
+    async fn flush_requests(&self, state: &TaskState) -> ChangeLogSyncRequests {
         let path = self.backup_path.to_path_buf();
         let list = move || {
             Some(ChangeLog::for_repository(&Repository::open(&path).ok()?).pending_sync_requests())
         };
-        let wishes = state.disk.run("reading the change log", list).await;
-        wishes.ok().flatten().unwrap_or_default()
+        let requests = state.disk.run("reading the change log", list).await;
+        requests.ok().flatten().unwrap_or_default()
     }
 
     fn report_problem(&self, state: &mut TaskState, error: &ChangeLogError) {
@@ -364,28 +365,32 @@ async fn close_watch(state: &mut TaskState) {
         return;
     };
     match follower.close().await {
-        Ok(taken) => warn_about_breaks(&taken),
+        Ok(summary) => warn_about_breaks(&summary),
         // The next attempt reads these changes again, and reports the problem if it persists.
         Err(error) => tracing::debug!("cannot flush pending changes to the change log: {error}"),
     }
 }
 
-async fn answer_flush_requests(wishes: SyncRequests, problem: Option<String>, disk: &DiskWatchdog) {
-    if !wishes.is_empty() {
-        let answer = move || wishes.answer(problem.as_deref());
+async fn answer_flush_requests(
+    requests: ChangeLogSyncRequests,
+    problem: Option<String>,
+    disk: &DiskWatchdog,
+) {
+    if !requests.is_empty() {
+        let answer = move || requests.answer(problem.as_deref());
         // If the disk hangs, the command times out and reports that.
         let _ = disk.run("writing the change log", answer).await;
     }
 }
 
-fn warn_about_breaks(taken: &IngestSummary) {
-    if taken.is_new_life {
+fn warn_about_breaks(summary: &IngestSummary) {
+    if summary.is_new_incarnation {
         tracing::warn!(
             "etcd was restored, reset or replaced by a different cluster. The change log will \
              restart from the current revision. Previously recorded changes are still available"
         );
     }
-    if let Some((after, to)) = taken.gap {
+    if let Some((after, to)) = summary.gap {
         tracing::warn!(
             "gap in the change log: revisions {} to {to} were compacted by etcd before they could \
              be recorded. Point-in-time recovery may be unavailable for this range",
@@ -401,12 +406,12 @@ mod tests {
 
     #[test]
     fn disk_hang_message_omits_duration() {
-        let hangs = |seconds| {
-            problem_message(&ChangeLogError::DiskHangs(DiskHangError {
-                what: "writing",
-                for_at_least: Duration::from_secs(seconds),
+        let error = |seconds| {
+            problem_message(&ChangeLogError::DiskHang(DiskHangError {
+                operation: "writing",
+                stalled_for: Duration::from_secs(seconds),
             }))
         };
-        assert_eq!(hangs(30), hangs(95));
+        assert_eq!(error(30), error(95));
     }
 }

@@ -1,10 +1,10 @@
 //! Defragments the local member during the configured maintenance window.
 
-use crate::plan::DEFAULT_ORIGIN;
+use crate::backup_plan::DEFAULT_ORIGIN;
 use crate::state::ServerState;
-use backup::node::{NodeDiscoveryError, NodeOptions};
+use backup::node_discovery::{NodeDiscoveryError, NodeDiscoveryOptions};
 use disk::DiskWatchdog;
-use etcd_space::{AutoDefragOutcome, SpaceTarget, auto_defragment};
+use etcd_space::{AutoDefragOutcome, LocalEtcdSettings, auto_defragment};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use policy::metadata::Trigger;
@@ -13,7 +13,7 @@ use policy::schedule::freshness::Freshness;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use text::causes::with_causes;
+use text::error_chain::with_causes;
 use text::escape::size;
 use tokio::sync::Mutex;
 
@@ -32,11 +32,11 @@ fn slot_seconds() -> u32 {
 }
 
 pub(crate) struct Defragmenter<'s> {
-    pub(crate) node: &'s NodeOptions,
+    pub(crate) node: &'s NodeDiscoveryOptions,
     pub(crate) backup_path: &'s Path,
     pub(crate) state: &'s Arc<ServerState>,
     /// Held while the repository is modified.
-    pub(crate) writes: &'s Arc<Mutex<()>>,
+    pub(crate) write_lock: &'s Arc<Mutex<()>>,
     /// The window set by the flag. The annotation on the `Backup` takes precedence.
     pub(crate) window: Option<DefragWindow>,
     pub(crate) zone: &'s TimeZone,
@@ -45,24 +45,24 @@ pub(crate) struct Defragmenter<'s> {
 impl Defragmenter<'_> {
     /// Never returns.
     pub(crate) async fn run(&self) {
-        let part_s = slot_seconds();
+        let slot_s = slot_seconds();
         // Poll several times during the first half of each slot.
-        let look_every = Duration::from_secs(part_s.into()) / 5;
+        let poll_interval = Duration::from_secs(slot_s.into()) / 5;
         loop {
-            tokio::time::sleep(look_every).await;
+            tokio::time::sleep(poll_interval).await;
             if !self.may_defragment() {
                 continue;
             }
             // Defragmentation and this server's backups must not overlap.
-            let Ok(turn) = self.writes.clone().try_lock_owned() else {
+            let Ok(guard) = self.write_lock.clone().try_lock_owned() else {
                 continue;
             };
             let (node, backup_path) = (self.node.clone(), self.backup_path.to_path_buf());
             let state = self.state.clone();
             // Use a separate task, because etcd keeps defragmenting even if the plan changes.
             let work = tokio::spawn(async move {
-                defragment_if_needed(node, backup_path, &state, part_s).await;
-                drop(turn);
+                defragment_if_needed(node, backup_path, &state, slot_s).await;
+                drop(guard);
             });
             let _ = work.await;
         }
@@ -75,26 +75,27 @@ impl Defragmenter<'_> {
             return false;
         };
         let now = Timestamp::now();
-        let is_calm = || {
-            let view = self.state.status(now);
+        let is_safe = || {
+            let status = self.state.status(now);
             // Require a fresh backup in case the database is corrupted, and yield to a restore.
-            matches!(view.freshness, Some(Freshness::Fresh { .. })) && view.kept.waits.is_none()
+            matches!(status.freshness, Some(Freshness::Fresh { .. }))
+                && status.inventory.unfinished_restore.is_none()
         };
         window.contains(now.to_zoned(self.zone.clone()).time())
             && !state.is_cooling_down()
             && self.state.is_active()
-            && is_calm()
+            && is_safe()
     }
 }
 
 async fn defragment_if_needed(
-    node: NodeOptions,
+    node: NodeDiscoveryOptions,
     backup_path: PathBuf,
     state: &ServerState,
-    part_s: u32,
+    slot_s: u32,
 ) {
     let reading = move || {
-        Ok::<_, NodeDiscoveryError>(SpaceTarget {
+        Ok::<_, NodeDiscoveryError>(LocalEtcdSettings {
             platform: node.platform()?,
             run: node
                 .backup_settings(DEFAULT_ORIGIN, Trigger::Schedule)?
@@ -105,7 +106,7 @@ async fn defragment_if_needed(
     };
     // Backup runs report errors in reading these files.
     let disk = DiskWatchdog::default();
-    let Ok(Ok(place)) = disk.run("reading the node's files", reading).await else {
+    let Ok(Ok(target)) = disk.run("reading the node's files", reading).await else {
         return;
     };
     let failed = |problem: String| {
@@ -115,9 +116,9 @@ async fn defragment_if_needed(
         }
         state.defragment.record_failure(problem);
     };
-    let mut work = std::pin::pin!(auto_defragment(&place, part_s));
-    let done = match tokio::time::timeout(OVERDUE_AFTER, &mut work).await {
-        Ok(done) => done,
+    let mut work = std::pin::pin!(auto_defragment(&target, slot_s));
+    let result = match tokio::time::timeout(OVERDUE_AFTER, &mut work).await {
+        Ok(result) => result,
         Err(_) => {
             failed(format!(
                 "the operation has not finished after {}s and is blocking backups; check \
@@ -127,14 +128,14 @@ async fn defragment_if_needed(
             work.await
         }
     };
-    match done {
-        Ok(AutoDefragOutcome::NotNow) => {}
+    match result {
+        Ok(AutoDefragOutcome::Deferred) => {}
         Ok(AutoDefragOutcome::NothingToDo) => state.defragment.clear_problem(),
-        Ok(AutoDefragOutcome::Forbidden(obstacles)) => {
+        Ok(AutoDefragOutcome::Blocked(obstacles)) => {
             let obstacles: Vec<_> = obstacles.iter().map(ToString::to_string).collect();
             failed(obstacles.join("; "));
         }
-        Ok(AutoDefragOutcome::Shrunk(shrunk)) => {
+        Ok(AutoDefragOutcome::Done(shrunk)) => {
             tracing::info!(
                 took_ms = shrunk.took.as_millis(),
                 "defragmented the etcd member on this node: database size is now {} (was {})",

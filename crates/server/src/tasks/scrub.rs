@@ -1,6 +1,6 @@
 //! Rereads one retained backup per day to detect corruption.
 
-use backup::stop::{Stop, UntilStopped};
+use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use disk::DiskWatchdog;
 use disk::progress::NoopMonitor;
 use jiff::Timestamp;
@@ -19,13 +19,13 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) struct ScrubTask<'s> {
     pub(crate) backup_path: &'s Path,
-    pub(crate) stop: &'s Stop,
+    pub(crate) stop: &'s StopSignal,
     /// Returns whether this server is known to be responsible for the repository.
-    pub(crate) is_ours: &'s (dyn Fn() -> bool + Sync),
+    pub(crate) is_active: &'s (dyn Fn() -> bool + Sync),
     /// Called after each backup is scrubbed.
     pub(crate) on_read: &'s (dyn Fn() + Sync),
     /// Held while the repository is modified.
-    pub(crate) writes: &'s Mutex<()>,
+    pub(crate) write_lock: &'s Mutex<()>,
     pub(crate) max_bytes_per_s: Option<u64>,
 }
 
@@ -34,7 +34,7 @@ impl ScrubTask<'_> {
     pub(crate) async fn run(&self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if !(self.is_ours)() {
+            if !(self.is_active)() {
                 continue;
             }
             match self.scrub_all_repositories().await {
@@ -64,7 +64,7 @@ impl ScrubTask<'_> {
             let scrubber = Scrubber {
                 repository,
                 disk: disk.clone(),
-                monitor: Arc::new(UntilStopped(self.stop.clone(), NoopMonitor)),
+                monitor: Arc::new(StopSignalMonitor(self.stop.clone(), NoopMonitor)),
                 max_bytes_per_s: self.max_bytes_per_s,
             };
             match self.scrub_repository(&scrubber).await {
@@ -79,7 +79,7 @@ impl ScrubTask<'_> {
     async fn scrub_repository(&self, scrubber: &Scrubber) -> Result<(), ScrubError> {
         let due = scrubber.due(Timestamp::now()).await?;
         if let Some(next) = due.next
-            && self.scrub_backup(scrubber, &next).await? != ScrubResult::Whole
+            && self.scrub_backup(scrubber, &next).await? != ScrubResult::Intact
         {
             for name in due.others {
                 self.scrub_backup(scrubber, &name).await?;
@@ -100,12 +100,12 @@ impl ScrubTask<'_> {
     ) -> Result<ScrubResult, ScrubError> {
         // Log the backup under the name that `list` shows.
         let path = scrubber.repository.root().join(name);
-        let shown = path.strip_prefix(self.backup_path).unwrap_or(&path);
-        let shown = shown.display().to_string();
+        let display_name = path.strip_prefix(self.backup_path).unwrap_or(&path);
+        let display_name = display_name.display().to_string();
         let damage = match scrubber.read(name).await {
-            Err(ScrubError::DiskHangs(problem)) => {
+            Err(ScrubError::DiskHang(problem)) => {
                 tracing::error!(
-                    backup = shown,
+                    backup = display_name,
                     "cannot scrub backup: {problem}; run `etcd-lifeboat verify` on this backup \
                      to check it for corruption"
                 );
@@ -114,33 +114,36 @@ impl ScrubTask<'_> {
             }
             damage => damage?,
         };
-        let found = loop {
+        let result = loop {
             // Keep this server from starting a backup run in the meantime.
-            let turn = self.writes.lock().await;
+            let guard = self.write_lock.lock().await;
             let now = Timestamp::now();
             match scrubber.repair_or_mark(name, damage.clone(), now).await {
                 Err(ScrubError::Repository(RepositoryError::Locked { .. })) => {}
-                found => break found?,
+                result => break result?,
             }
-            drop(turn);
+            drop(guard);
             tokio::time::sleep(LOCK_RETRY_DELAY).await;
         };
-        match &found {
-            ScrubResult::Whole => {
-                tracing::info!(backup = shown, "scrubbed backup: no corruption found");
+        match &result {
+            ScrubResult::Intact => {
+                tracing::info!(
+                    backup = display_name,
+                    "scrubbed backup: no corruption found"
+                );
             }
             ScrubResult::Repaired { blocks, from } => tracing::warn!(
-                backup = shown,
+                backup = display_name,
                 "backup was corrupt on disk and has been repaired from {} (corrupt blocks: \
                  {blocks}); check the disk",
                 from.join(", ")
             ),
             ScrubResult::Damaged { problem } => tracing::error!(
-                backup = shown,
+                backup = display_name,
                 "backup is corrupt on disk and could not be repaired: {problem}; check the disk"
             ),
         }
         (self.on_read)();
-        Ok(found)
+        Ok(result)
     }
 }

@@ -6,7 +6,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use text::causes::with_causes;
+use text::error_chain::with_causes;
 use tokio::sync::oneshot;
 use upgrade_check::UpgradeReport;
 
@@ -25,35 +25,32 @@ pub type UpgradeCheckFn = fn(&Path) -> Result<UpgradeReport, Box<dyn Error + Sen
 
 /// Never returns.
 pub(crate) async fn check_periodically(state: Arc<ServerState>, check: UpgradeCheckFn) {
-    let mut looked: Option<LastCheck> = None;
+    let mut last: Option<LastCheck> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let newest = state.newest_backup().map(|backup| backup.name);
-        let is_due = |look: &LastCheck| look.has_expired(newest.as_deref());
-        let Some(name) = newest
-            .clone()
-            .filter(|_| looked.as_ref().is_none_or(is_due))
-        else {
+        let is_due = |previous: &LastCheck| previous.has_expired(newest.as_deref());
+        let Some(name) = newest.clone().filter(|_| last.as_ref().is_none_or(is_due)) else {
             continue;
         };
         if !state.is_active() {
             continue;
         }
-        let looks = looked.as_ref().map_or(0, |look| look.looks);
-        let began = Instant::now();
-        let found = run_check(check, state.repository().to_path_buf()).await;
-        looked = Some(LastCheck {
+        let repeats = last.as_ref().map_or(0, |previous| previous.repeats);
+        let started = Instant::now();
+        let readiness = run_check(check, state.repository().to_path_buf()).await;
+        last = Some(LastCheck {
             backup: name,
-            at: began,
-            took: began.elapsed(),
-            is_bad: found.as_ref().map(UpgradeReadiness::needs_attention),
-            looks: looks.saturating_add(1),
+            at: started,
+            took: started.elapsed(),
+            has_findings: readiness.as_ref().map(UpgradeReadiness::needs_attention),
+            repeats: repeats.saturating_add(1),
         });
-        let Some(found) = found else { continue };
-        if state.set_upgrade_readiness(found.clone()) {
-            log_findings(&found);
-            if let Some(look) = &mut looked {
-                look.looks = 0;
+        let Some(readiness) = readiness else { continue };
+        if state.set_upgrade_readiness(readiness.clone()) {
+            log_findings(&readiness);
+            if let Some(previous) = &mut last {
+                previous.repeats = 0;
             }
         }
     }
@@ -64,20 +61,20 @@ struct LastCheck {
     at: Instant,
     took: Duration,
     /// Whether the check found problems. `None` if it failed.
-    is_bad: Option<bool>,
+    has_findings: Option<bool>,
     /// The number of checks since the findings last changed.
-    looks: u32,
+    repeats: u32,
 }
 
 impl LastCheck {
     fn has_expired(&self, newest: Option<&str>) -> bool {
         let since = self.at.elapsed();
-        match self.is_bad {
+        match self.has_findings {
             None => since >= ERROR_BACKOFF,
             Some(true) if newest != Some(&self.backup) => {
                 // Back off, because a problem that is not fixed within hours is probably known.
                 let pause =
-                    self.took * DUTY_CYCLE_DIVISOR * 2u32.pow(self.looks.min(MAX_DOUBLINGS));
+                    self.took * DUTY_CYCLE_DIVISOR * 2u32.pow(self.repeats.min(MAX_DOUBLINGS));
                 since >= pause.min(CHECK_INTERVAL)
             }
             Some(_) => since >= CHECK_INTERVAL,
@@ -88,15 +85,15 @@ impl LastCheck {
 /// Runs the check on a low-priority thread, because it reads the entire backup.
 async fn run_check(check: UpgradeCheckFn, path: PathBuf) -> Option<UpgradeReadiness> {
     const LOWEST_PRIORITY: i32 = 19;
-    let (done, found) = oneshot::channel();
-    let looking = move || {
+    let (sender, readiness) = oneshot::channel();
+    let task = move || {
         // On Linux, this affects only the calling thread.
         let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
-        let _ = done.send(check(&path));
+        let _ = sender.send(check(&path));
     };
-    std::thread::Builder::new().spawn(looking).ok()?;
-    match found.await {
-        Ok(Ok(answer)) => Some(UpgradeReadiness::new(&answer)),
+    std::thread::Builder::new().spawn(task).ok()?;
+    match readiness.await {
+        Ok(Ok(report)) => Some(UpgradeReadiness::new(&report)),
         Ok(Err(error)) => {
             // Not every etcd cluster stores Kubernetes nodes.
             tracing::debug!("cannot run the upgrade check: {}", with_causes(&*error));
@@ -106,16 +103,16 @@ async fn run_check(check: UpgradeCheckFn, path: PathBuf) -> Option<UpgradeReadin
     }
 }
 
-fn log_findings(found: &UpgradeReadiness) {
-    if let Some(problem) = &found.wrong_token {
+fn log_findings(readiness: &UpgradeReadiness) {
+    if let Some(problem) = &readiness.wrong_token {
         tracing::error!("{problem}");
     }
-    if !found.blocked_by.is_empty() {
+    if !readiness.blocked_by.is_empty() {
         tracing::warn!(
-            findings = found.blocked_by.join(", "),
+            findings = readiness.blocked_by.join(", "),
             "found problems that would block an upgrade to Kubernetes {}; run `etcd-lifeboat \
              upgrade-check` for details and fixes",
-            found.to
+            readiness.to
         );
     }
 }

@@ -2,33 +2,33 @@
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use offsite::encryption::{EncryptionKeyError, Recipients};
+use offsite::encryption::{AgeRecipients, EncryptionKeyError};
 use offsite::format::OffsiteRetention;
 use offsite::store::{StoreSettings, StoreUrl};
-use policy::schedule::cron::{Schedule, ScheduleError};
+use policy::schedule::cron::{ParseScheduleError, Schedule};
 use policy::schedule::uploads::ZonedSchedule;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Whether and how the server currently uploads backups.
 #[derive(Debug, Clone, Default)]
-pub enum UploadConfig {
+pub enum UploadMode {
     #[default]
     Disabled,
     Enabled(Arc<UploadPlan>),
     /// The `OffsiteTarget` is invalid.
     Invalid {
-        place: String,
+        url: String,
         problem: String,
     },
 }
 
 #[derive(Debug)]
 pub struct UploadPlan {
-    pub place: StoreUrl,
+    pub url: StoreUrl,
     pub store: StoreSettings,
     pub keys: RecipientKeySource,
-    pub times: ZonedSchedule,
+    pub schedule: ZonedSchedule,
     pub keep: OffsiteRetention,
 }
 
@@ -37,19 +37,19 @@ pub struct UploadPlan {
 pub enum RecipientKeySource {
     /// A file that is reread for each upload.
     File(PathBuf),
-    Given(Vec<String>),
+    Inline(Vec<String>),
 }
 
 impl RecipientKeySource {
-    pub fn recipients(&self) -> Result<Recipients, EncryptionKeyError> {
+    pub fn recipients(&self) -> Result<AgeRecipients, EncryptionKeyError> {
         match self {
-            RecipientKeySource::File(path) => Recipients::read(path),
-            RecipientKeySource::Given(keys) => {
+            RecipientKeySource::File(path) => AgeRecipients::read(path),
+            RecipientKeySource::Inline(keys) => {
                 // One entry may hold an entire file, and YAML can fold its line breaks into spaces.
                 let lines = keys.iter().flat_map(|entry| entry.lines());
                 let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
                 let keys = lines.flat_map(str::split_whitespace).map(String::from);
-                Recipients::parse((1..).zip(keys), Path::new("spec.recipients"))
+                AgeRecipients::parse((1..).zip(keys), Path::new("spec.recipients"))
             }
         }
     }
@@ -58,7 +58,7 @@ impl RecipientKeySource {
 #[derive(Debug, thiserror::Error)]
 pub enum UploadScheduleError {
     #[error(transparent)]
-    Invalid(#[from] ScheduleError),
+    Invalid(#[from] ParseScheduleError),
     #[error("{0:?} does not match any time in the next five years; use a different schedule")]
     NeverDue(String),
 }
@@ -86,19 +86,19 @@ mod tests {
     #[test]
     fn one_entry_may_hold_several_public_keys() {
         let [first, second] = [generate_key_pair().1, generate_key_pair().1];
-        let apart = RecipientKeySource::Given(vec![first.clone(), second.clone()]);
+        let apart = RecipientKeySource::Inline(vec![first.clone(), second.clone()]);
         assert!(apart.recipients().is_ok());
         for together in [
             format!("{first} {second}"),
             format!("# both\n{first}\n\n{second}\n"),
         ] {
             assert!(
-                RecipientKeySource::Given(vec![together])
+                RecipientKeySource::Inline(vec![together])
                     .recipients()
                     .is_ok()
             );
         }
-        let broken = RecipientKeySource::Given(vec![format!("{first} {}", &second[1..])]);
+        let broken = RecipientKeySource::Inline(vec![format!("{first} {}", &second[1..])]);
         let problem = broken.recipients().err().unwrap().to_string();
         assert!(problem.contains("line 2 of spec.recipients"), "{problem}");
     }

@@ -14,14 +14,17 @@ const MAX_STEPS: u32 = 5 * 60 * 20;
 /// The pause budget of one upload.
 pub(super) struct UploadPause {
     /// Locked while a backup runs.
-    writes: Arc<Mutex<()>>,
+    write_lock: Arc<Mutex<()>>,
     steps_left: AtomicU32,
 }
 
 impl UploadPause {
-    pub(super) fn new(writes: Arc<Mutex<()>>) -> Self {
+    pub(super) fn new(write_lock: Arc<Mutex<()>>) -> Self {
         let steps_left = AtomicU32::new(MAX_STEPS);
-        UploadPause { writes, steps_left }
+        UploadPause {
+            write_lock,
+            steps_left,
+        }
     }
 
     /// Blocks until no backup is running, the budget is exhausted or `must_end` returns true.
@@ -30,7 +33,7 @@ impl UploadPause {
             self.steps_left
                 .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
         };
-        while !must_end() && self.writes.try_lock().is_err() && take_step().is_ok() {
+        while !must_end() && self.write_lock.try_lock().is_err() && take_step().is_ok() {
             std::thread::sleep(STEP);
         }
     }
@@ -46,7 +49,7 @@ mod tests {
         pause.steps_left.store(3, Relaxed);
         pause.wait_unless(|| false);
         assert_eq!(pause.steps_left.load(Relaxed), 3);
-        let _backup = pause.writes.try_lock().unwrap();
+        let _backup = pause.write_lock.try_lock().unwrap();
         for _ in 0..2 {
             pause.wait_unless(|| false);
             assert_eq!(pause.steps_left.load(Relaxed), 0);

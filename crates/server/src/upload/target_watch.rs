@@ -1,9 +1,9 @@
 //! Watches the `OffsiteTarget` directly, so that no other component can redirect backups.
 
-use crate::upload::config::{RecipientKeySource, UploadConfig, UploadPlan, parse_upload_schedule};
+use crate::upload::config::{RecipientKeySource, UploadMode, UploadPlan, parse_upload_schedule};
 use cluster_api::offsite_target::{CopyLock, DEFAULT_UPLOAD_SCHEDULE, OffsiteTargetSpec};
 use cluster_client::watch::offsite_target::watch_target;
-use cluster_client::watch::single_object::ObjectChange;
+use cluster_client::watch::single_object::WatchedObjectChange;
 use futures::StreamExt;
 use jiff::tz::TimeZone;
 use kube::Client;
@@ -19,7 +19,7 @@ pub(crate) struct TargetWatcher {
     pub(crate) node: String,
     /// The mount path of the credentials Secret.
     pub(crate) credentials: Option<PathBuf>,
-    pub(crate) wanted: watch::Sender<UploadConfig>,
+    pub(crate) config: watch::Sender<UploadMode>,
 }
 
 impl TargetWatcher {
@@ -29,9 +29,9 @@ impl TargetWatcher {
         let mut last = None;
         while let Some(change) = changes.next().await {
             match change {
-                ObjectChange::Is(spec) => self.apply_spec(Some(spec), &mut last),
-                ObjectChange::Gone => self.apply_spec(None, &mut last),
-                ObjectChange::Failed(problem) => tracing::warn!(
+                WatchedObjectChange::Present(spec) => self.apply_spec(Some(spec), &mut last),
+                WatchedObjectChange::Absent => self.apply_spec(None, &mut last),
+                WatchedObjectChange::Failed(problem) => tracing::warn!(
                     "cannot watch OffsiteTarget/default: {problem}; using its last known state"
                 ),
             }
@@ -48,22 +48,22 @@ impl TargetWatcher {
         if last.as_ref() == Some(&spec) {
             return;
         }
-        let wanted = spec.as_ref().map(|spec| self.plan(spec));
-        self.wanted.send_replace(wanted.unwrap_or_default());
+        let config = spec.as_ref().map(|spec| self.plan(spec));
+        self.config.send_replace(config.unwrap_or_default());
         *last = Some(spec);
     }
 
-    fn plan(&self, spec: &OffsiteTargetSpec) -> UploadConfig {
+    fn plan(&self, spec: &OffsiteTargetSpec) -> UploadMode {
         if !spec.nodes.is_empty() && !spec.nodes.contains(&self.node) {
-            return UploadConfig::Disabled;
+            return UploadMode::Disabled;
         }
         match plan(spec, self.credentials.clone()) {
-            Ok(plan) => UploadConfig::Enabled(Arc::new(plan)),
+            Ok(plan) => UploadMode::Enabled(Arc::new(plan)),
             Err(problem) => {
                 let problem = format!("OffsiteTarget/default is invalid: {problem}");
                 tracing::error!("{problem}; local backups are not affected");
-                UploadConfig::Invalid {
-                    place: spec.url.clone(),
+                UploadMode::Invalid {
+                    url: spec.url.clone(),
                     problem,
                 }
             }
@@ -72,13 +72,13 @@ impl TargetWatcher {
 }
 
 fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<UploadPlan, String> {
-    let place: StoreUrl = spec
+    let url: StoreUrl = spec
         .url
         .parse()
         .map_err(|error| format!("spec.url: {error}"))?;
-    if matches!(place, StoreUrl::Directory(_)) {
+    if matches!(url, StoreUrl::Directory(_)) {
         return Err(format!(
-            "spec.url {place} is a local directory, which the backup server pods cannot \
+            "spec.url {url} is a local directory, which the backup server pods cannot \
              access; use an object store"
         ));
     }
@@ -87,9 +87,9 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<Upload
     let zone = TimeZone::get(&zone).map_err(|_| {
         format!("spec.timeZone {zone:?} is not an IANA time zone; use a name such as Europe/Berlin")
     })?;
-    let times = parse_upload_schedule(&or(&spec.schedule, DEFAULT_UPLOAD_SCHEDULE), zone)
+    let schedule = parse_upload_schedule(&or(&spec.schedule, DEFAULT_UPLOAD_SCHEDULE), zone)
         .map_err(|error| format!("spec.schedule: {error}"))?;
-    let keys = RecipientKeySource::Given(spec.recipients.clone());
+    let keys = RecipientKeySource::Inline(spec.recipients.clone());
     keys.recipients().map_err(|error| error.to_string())?;
     let keep = match spec.keep {
         None => OffsiteRetention::default(),
@@ -122,14 +122,14 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<Upload
         .max_bandwidth_mib
         .and_then(|mib| u64::try_from(mib).ok());
     Ok(UploadPlan {
-        place,
+        url,
         store: StoreSettings {
             credentials,
             lock,
             max_bytes_per_s: bandwidth.map(|mib| mib.saturating_mul(1 << 20)),
         },
         keys,
-        times,
+        schedule,
         keep,
     })
 }
@@ -154,9 +154,9 @@ mod tests {
         let followed = TargetWatcher {
             node: "a".into(),
             credentials: None,
-            wanted: watch::Sender::default(),
+            config: watch::Sender::default(),
         };
-        let mut seen = followed.wanted.subscribe();
+        let mut seen = followed.config.subscribe();
         let mut last = None;
         let other = OffsiteTargetSpec {
             url: "s3://other".into(),
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn target_requires_only_url_and_recipients() {
         let plan = plan(&target(), None).unwrap();
-        assert_eq!(plan.place.to_string(), "s3://backups/etcd");
+        assert_eq!(plan.url.to_string(), "s3://backups/etcd");
         assert_eq!(plan.keep, OffsiteRetention::default());
         assert_eq!(plan.store, StoreSettings::default());
     }

@@ -4,17 +4,17 @@
 
 use crate::state::ServerState;
 use crate::state::uploads::{OffsiteCheckStatus, OffsiteState, UploadedBackup};
-use crate::upload::config::{UploadConfig, UploadPlan};
+use crate::upload::config::{UploadMode, UploadPlan};
 use crate::upload::pause::UploadPause;
-use backup::stop::Stop;
+use backup::stop_signal::StopSignal;
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
 use offsite::LastUpload;
-use offsite::encryption::Recipients;
-use offsite::format::OffsiteKey;
+use offsite::encryption::AgeRecipients;
+use offsite::format::OffsiteObjectKey;
 use offsite::upload::health::OffsiteHealth;
-use offsite::upload::latest_backup::{FinalBackupUploads, NodeUploadReport, NodeUploader};
-use offsite::upload::logbook::log_upload;
+use offsite::upload::logbook_entry::log_upload;
+use offsite::upload::node_uploader::{NodeUploadReport, NodeUploader, PreviousClusterUploads};
 use offsite::upload_error::UploadError;
 use policy::schedule::scheduler::retry_delay;
 use policy::schedule::uploads::is_due;
@@ -40,27 +40,27 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
 pub(crate) struct Uploader {
-    pub(crate) wanted: watch::Receiver<UploadConfig>,
+    pub(crate) config: watch::Receiver<UploadMode>,
     pub(crate) backup_path: PathBuf,
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopSignal,
     pub(crate) state: Arc<ServerState>,
     /// Held during a backup run. Uploads pause in the meantime, because both read the same disk.
-    pub(crate) writes: Arc<Mutex<()>>,
+    pub(crate) write_lock: Arc<Mutex<()>>,
 }
 
 /// Pauses an upload while a backup runs, and cancels it on a stop signal or configuration change.
 struct UploadMonitor {
-    stop: Stop,
+    stop: StopSignal,
     pause: UploadPause,
-    wanted: watch::Receiver<UploadConfig>,
+    config: watch::Receiver<UploadMode>,
     /// When the upload must yield to the next scheduled one.
     until: Option<Instant>,
 }
 
 impl UploadMonitor {
     fn must_end(&self) -> bool {
-        self.stop.wanted()
-            || self.wanted.has_changed().unwrap_or(false)
+        self.stop.is_requested()
+            || self.config.has_changed().unwrap_or(false)
             || self.until.is_some_and(|until| Instant::now() >= until)
     }
 }
@@ -80,38 +80,39 @@ impl ProgressMonitor for UploadMonitor {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DueAction {
     /// Upload the newest backup.
-    Copy,
+    Upload,
     /// Check that the store still has the off-site backups. The next upload may be a week away.
-    Look,
+    Check,
 }
 
 impl DueAction {
     fn select(is_copy_due: bool, listed_at: Option<Timestamp>, now: Timestamp) -> Option<Self> {
-        let must_look = listed_at.is_some_and(|at| now.duration_since(at).abs() >= CHECK_INTERVAL);
+        let is_check_due =
+            listed_at.is_some_and(|at| now.duration_since(at).abs() >= CHECK_INTERVAL);
         if is_copy_due {
-            return Some(DueAction::Copy);
+            return Some(DueAction::Upload);
         }
-        must_look.then_some(DueAction::Look)
+        is_check_due.then_some(DueAction::Check)
     }
 }
 
 impl Uploader {
     /// Runs until the server is stopped.
     pub(crate) async fn run(mut self) {
-        while !self.stop.wanted() {
-            let wanted = self.wanted.borrow_and_update().clone();
-            match wanted {
-                UploadConfig::Disabled => self.state.update_offsite(|state| *state = None),
-                UploadConfig::Invalid { place, problem } => {
-                    let mut state = OffsiteState::new(place, None);
+        while !self.stop.is_requested() {
+            let config = self.config.borrow_and_update().clone();
+            match config {
+                UploadMode::Disabled => self.state.update_offsite(|state| *state = None),
+                UploadMode::Invalid { url, problem } => {
+                    let mut state = OffsiteState::new(url, None);
                     state.problem = Some(problem);
                     self.state.update_offsite(|now| *now = Some(state));
                 }
-                UploadConfig::Enabled(plan) => self.run_plan(&plan).await,
+                UploadMode::Enabled(plan) => self.run_plan(&plan).await,
             }
             tokio::select! {
                 () = self.stop.wait() => {}
-                changed = self.wanted.changed() => if changed.is_err() {
+                changed = self.config.changed() => if changed.is_err() {
                     // The configuration comes from flags and cannot change.
                     return;
                 }
@@ -121,15 +122,15 @@ impl Uploader {
 
     /// Uploads according to `plan` until the server is stopped or the configuration changes.
     async fn run_plan(&self, plan: &Arc<UploadPlan>) {
-        let state = OffsiteState::new(plan.place.to_string(), Some(plan.times.clone()));
+        let state = OffsiteState::new(plan.url.to_string(), Some(plan.schedule.clone()));
         self.state.update_offsite(|now| *now = Some(state));
-        let (known, path) = (plan.clone(), self.backup_path.clone());
-        let mut wanted = self.wanted.clone();
+        let (load_plan, path) = (plan.clone(), self.backup_path.clone());
+        let mut config = self.config.clone();
         // The disk that holds the upload state can hang.
         let before = tokio::select! {
-            before = tokio::task::spawn_blocking(move || load_last_upload(&known, &path)) => before,
+            before = tokio::task::spawn_blocking(move || load_last_upload(&load_plan, &path)) => before,
             () = self.stop.wait() => return,
-            Ok(()) = wanted.changed() => return,
+            Ok(()) = config.changed() => return,
         };
         if let Ok(Some((last, health))) = before {
             self.update_state(|state| {
@@ -143,23 +144,23 @@ impl Uploader {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 () = self.stop.wait() => return,
-                Ok(()) = wanted.changed() => return,
+                Ok(()) = config.changed() => return,
             }
             wait = POLL_INTERVAL;
             let Some(due) = self.due_action(plan) else {
                 continue;
             };
-            let (plan_now, path) = (plan.clone(), self.backup_path.clone());
+            let (task_plan, path) = (plan.clone(), self.backup_path.clone());
             let monitor = self.new_monitor(None);
             let copying = move || {
-                let copied = upload_or_check(due, &plan_now, &path, &monitor)
+                let copied = upload_or_check(due, &task_plan, &path, &monitor)
                     .map_err(|error| error.to_string());
                 let problem = match &copied {
                     // A canceled upload is not a failure.
                     Err(_) if monitor.must_end() => None,
                     copied => {
                         let copied = copied.as_ref().map_err(String::as_str);
-                        log_upload(&path, &plan_now.place.to_string(), copied)
+                        log_upload(&path, &task_plan.url.to_string(), copied)
                     }
                 };
                 if let Some(problem) = problem {
@@ -167,7 +168,7 @@ impl Uploader {
                 }
                 // An older backup may have been uploaded in place of a corrupt one.
                 copied.map_err(|problem| {
-                    let last = load_last_upload(&plan_now, &path).map(|(last, _)| Box::new(last));
+                    let last = load_last_upload(&task_plan, &path).map(|(last, _)| Box::new(last));
                     UploadFailure { problem, last }
                 })
             };
@@ -175,17 +176,19 @@ impl Uploader {
                 copied = tokio::task::spawn_blocking(copying) => copied,
                 () = self.stop.wait() => return,
             };
-            let ended = |error: tokio::task::JoinError| UploadFailure {
+            let join_failure = |error: tokio::task::JoinError| UploadFailure {
                 problem: error.to_string(),
                 last: None,
             };
-            match copied.map_err(ended).flatten() {
-                Ok(signed) => {
+            match copied.map_err(join_failure).flatten() {
+                Ok(report) => {
                     failures = 0;
-                    self.record_success(signed, plan);
+                    self.record_success(report, plan);
                     self.upload_previous_clusters(plan).await;
                 }
-                Err(_) if self.stop.wanted() || wanted.has_changed().unwrap_or(false) => return,
+                Err(_) if self.stop.is_requested() || config.has_changed().unwrap_or(false) => {
+                    return;
+                }
                 Err(failure) => {
                     failures += 1;
                     wait = self.record_failure(failure, failures, plan);
@@ -197,8 +200,8 @@ impl Uploader {
     fn new_monitor(&self, until: Option<Instant>) -> UploadMonitor {
         UploadMonitor {
             stop: self.stop.clone(),
-            pause: UploadPause::new(self.writes.clone()),
-            wanted: self.wanted.clone(),
+            pause: UploadPause::new(self.write_lock.clone()),
+            config: self.config.clone(),
             until,
         }
     }
@@ -207,7 +210,7 @@ impl Uploader {
     /// and resumes after it.
     async fn upload_previous_clusters(&self, plan: &Arc<UploadPlan>) {
         let now = Timestamp::now();
-        let due = plan.times.schedule.next_after(now, &plan.times.zone);
+        let due = plan.schedule.schedule.next_after(now, &plan.schedule.zone);
         let wait = due.and_then(|due| Duration::try_from(due.duration_since(now)).ok());
         let until = Instant::now().checked_add(wait.unwrap_or_default().max(MIN_TIME_SLICE));
         let monitor = self.new_monitor(until);
@@ -226,8 +229,8 @@ impl Uploader {
         };
         match copied.map_err(|error| error.to_string()).flatten() {
             Err(problem) => failed(problem),
-            Ok(former) => {
-                for (backup, copied) in former {
+            Ok(results) => {
+                for (backup, copied) in results {
                     match copied {
                         Err(UploadError::Stopped) => {}
                         Err(error) => failed(error.to_string()),
@@ -264,12 +267,12 @@ impl Uploader {
 
     fn due_action(&self, plan: &UploadPlan) -> Option<DueAction> {
         let now = Timestamp::now();
-        let view = self.state.status(now);
-        self.update_state(|state| state.update_pending(&view.kept));
-        let newest = view.kept.entries.first();
+        let status = self.state.status(now);
+        self.update_state(|state| state.update_pending(&status.inventory));
+        let newest = status.inventory.entries.first();
         let started_at = newest.map(|backup| backup.record.started_at);
         let newest = newest.and_then(|backup| parse_backup_time(&backup.name));
-        let state = view.offsite.map(|(state, _)| state);
+        let state = status.offsite.map(|(state, _)| state);
         let listed_at = state.as_ref().and_then(|state| state.checked.listed_at);
         let copied = state.and_then(|state| state.last);
         let copied_at = copied.as_ref().map(|copied| copied.copied_at);
@@ -282,16 +285,16 @@ impl Uploader {
             }
             _ => (newest, copied),
         };
-        DueAction::select(is_due(&plan.times, newest, copied, now), listed_at, now)
+        DueAction::select(is_due(&plan.schedule, newest, copied, now), listed_at, now)
     }
 
-    fn record_success(&self, signed: NodeUploadReport, plan: &UploadPlan) {
-        let copied = signed.copied;
-        for warning in signed.warnings {
+    fn record_success(&self, report: NodeUploadReport, plan: &UploadPlan) {
+        let copied = report.outcome;
+        for warning in report.warnings {
             tracing::warn!("{warning}");
         }
         let checked = check_status(&copied.health);
-        let Some(key) = OffsiteKey::parse_relative(&copied.copy.manifest) else {
+        let Some(key) = OffsiteObjectKey::parse_relative(&copied.copy.manifest) else {
             return;
         };
         // If the backup already existed, this was only a check and nothing was missing.
@@ -301,7 +304,7 @@ impl Uploader {
         if is_new {
             tracing::info!(
                 backup = last.name,
-                place = %plan.place,
+                place = %plan.url,
                 sent_bytes = copied.sent_bytes,
                 sent_objects = copied.sent_objects,
                 expires = %last.expires_at,
@@ -317,15 +320,15 @@ impl Uploader {
             let is_known = state
                 .last
                 .as_ref()
-                .is_some_and(|known| known.name == last.name);
+                .is_some_and(|task_plan| task_plan.name == last.name);
             if is_new || !is_known {
                 state.last = Some(last);
             }
             if is_new {
-                state.waits_since = None;
+                state.pending_since = None;
             }
-            state.signer = signed.signer;
-            state.decrypted_at = signed.decrypted_at;
+            state.signer = report.signer;
+            state.decrypted_at = report.decrypted_at;
             state.checked = checked;
             state.problem = None;
             state.successes += u64::from(is_new);
@@ -337,9 +340,9 @@ impl Uploader {
     fn record_failure(&self, failure: UploadFailure, failures: u32, plan: &UploadPlan) -> Duration {
         let UploadFailure { problem, last } = failure;
         let period = plan
-            .times
             .schedule
-            .period(Timestamp::now(), &plan.times.zone);
+            .schedule
+            .period(Timestamp::now(), &plan.schedule.zone);
         let retry = retry_delay(failures, period.unwrap_or(POLL_INTERVAL));
         tracing::error!(
             failures,
@@ -366,7 +369,7 @@ struct UploadFailure {
 fn node_uploads<'n>(
     plan: &UploadPlan,
     backup_path: &'n Path,
-    recipients: Option<&'n Recipients>,
+    recipients: Option<&'n AgeRecipients>,
 ) -> NodeUploader<'n> {
     NodeUploader {
         backup_path,
@@ -380,7 +383,7 @@ fn load_last_upload(
     plan: &UploadPlan,
     backup_path: &Path,
 ) -> Option<(UploadedBackup, OffsiteHealth)> {
-    let (last, key, health) = node_uploads(plan, backup_path, None).last_upload(&plan.place)?;
+    let (last, key, health) = node_uploads(plan, backup_path, None).last_upload(&plan.url)?;
     Some((uploaded_backup(last, &key, None), health))
 }
 
@@ -402,11 +405,11 @@ fn upload_or_check(
     monitor: &dyn ProgressMonitor,
 ) -> Result<NodeUploadReport, BoxError> {
     let recipients = plan.keys.recipients()?;
-    let store = plan.place.open(&plan.store)?;
+    let store = plan.url.open(&plan.store)?;
     let node = node_uploads(plan, backup_path, Some(&recipients));
     Ok(match due {
-        DueAction::Copy => node.upload_latest(&*store, monitor)?,
-        DueAction::Look => node.check_and_repair(&*store, monitor)?,
+        DueAction::Upload => node.upload_latest(&*store, monitor)?,
+        DueAction::Check => node.check_and_repair(&*store, monitor)?,
     })
 }
 
@@ -414,21 +417,25 @@ fn copy_former(
     plan: &UploadPlan,
     backup_path: &Path,
     monitor: &dyn ProgressMonitor,
-) -> Result<FinalBackupUploads, BoxError> {
+) -> Result<PreviousClusterUploads, BoxError> {
     let recipients = plan.keys.recipients()?;
-    let store = plan.place.open(&plan.store)?;
+    let store = plan.url.open(&plan.store)?;
     let node = node_uploads(plan, backup_path, Some(&recipients));
     Ok(node.upload_final_backups(&*store, monitor)?)
 }
 
-fn uploaded_backup(last: LastUpload, key: &OffsiteKey, sent_bytes: Option<u64>) -> UploadedBackup {
+fn uploaded_backup(
+    last: LastUpload,
+    key: &OffsiteObjectKey,
+    sent_bytes: Option<u64>,
+) -> UploadedBackup {
     UploadedBackup {
         name: last.backup,
         revision: last.revision,
         copied_at: last.copied_at,
         expires_at: key.expires,
         sent_bytes,
-        lineage: format!("{:016x}", key.holder.lineage.0),
+        lineage: format!("{:016x}", key.lineage.id.0),
     }
 }
 
@@ -442,11 +449,11 @@ mod tests {
         let yesterday = Some(now - SignedDuration::from_hours(24));
         assert_eq!(
             DueAction::select(false, yesterday, now),
-            Some(DueAction::Look)
+            Some(DueAction::Check)
         );
         assert_eq!(
             DueAction::select(true, yesterday, now),
-            Some(DueAction::Copy)
+            Some(DueAction::Upload)
         );
         assert_eq!(DueAction::select(false, Some(now), now), None);
         assert_eq!(DueAction::select(false, None, now), None);

@@ -1,8 +1,8 @@
 //! Provides a healthy three-node kubeadm cluster for tests to modify.
 
 use crate::{
-    EtcdMemberSummary, EtcdUpgradeState, ObservedObject, UpgradeCheckInput, UpgradeChecker,
-    UpgradeFinding, UpgradeReport, UpgradeSurvey,
+    EtcdCheckInput, EtcdMemberSummary, ObservedObject, UpgradeCheckFirstPass, UpgradeCheckInput,
+    UpgradeChecker, UpgradeFinding, UpgradeReport,
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ pub(super) struct TestObject {
 }
 
 pub(super) struct Cluster {
-    pub(super) facts: UpgradeCheckInput,
+    pub(super) input: UpgradeCheckInput,
     pub(super) objects: Vec<TestObject>,
     pub(super) earlier: Vec<TestObject>,
     pub(super) files: BTreeMap<String, String>,
@@ -40,19 +40,19 @@ pub(super) fn members(learners: &[u64], ids: &[u64]) -> Option<Vec<EtcdMemberSum
 impl Cluster {
     pub(super) fn new(version: &str, etcd: &str) -> Self {
         let mut cluster = Cluster {
-            facts: UpgradeCheckInput {
+            input: UpgradeCheckInput {
                 node: "node-1".into(),
                 now: time(NOW),
                 at: time(NOW),
-                etcd: EtcdUpgradeState {
+                etcd: EtcdCheckInput {
                     version: Some(etcd.into()),
                     listed: members(&[], &[1, 2, 3]),
                     stored: members(&[], &[1, 2, 3]),
                     downgrade: None,
                     has_v2_data: false,
                 },
-                opens_bootstrap: None,
-                no_files: None,
+                token_matches: None,
+                missing_files_reason: None,
             },
             objects: Vec::new(),
             earlier: Vec::new(),
@@ -110,11 +110,11 @@ impl Cluster {
     }
 
     pub(super) fn report(&self) -> UpgradeReport {
-        let mut survey = UpgradeSurvey::new(self.facts.clone());
+        let mut survey = UpgradeCheckFirstPass::new(self.input.clone());
         for one in &self.objects {
-            one.visit(true, |seen| {
-                if UpgradeSurvey::wants(seen.resource, seen.namespace, seen.name) {
-                    survey.observe(seen);
+            one.visit(true, |object| {
+                if UpgradeCheckFirstPass::wants(object.resource, object.namespace, object.name) {
+                    survey.observe(object);
                 }
             });
         }
@@ -122,13 +122,13 @@ impl Cluster {
         let mut check = survey.upgrade_to(to).unwrap();
         for one in &self.objects {
             let mut is_wanted = false;
-            one.visit(false, |seen| is_wanted = check.wants(seen));
-            one.visit(is_wanted, |seen| check.observe(seen));
+            one.visit(false, |object| is_wanted = check.wants(object));
+            one.visit(is_wanted, |object| check.observe(object));
         }
         let wanted = check.needed_history().map(|(resource, _)| resource);
         let earlier = self.earlier.iter();
         for one in earlier.filter(|one| wanted == Some(&*one.resource)) {
-            one.visit(true, |seen| check.observe_earlier(seen));
+            one.visit(true, |object| check.observe_earlier(object));
         }
         let files = self
             .files
@@ -180,7 +180,7 @@ impl TestObject {
             name: text("/metadata/name").unwrap(),
             api_version: text("/apiVersion").unwrap_or("v1"),
             kind: text("/kind").unwrap_or_default(),
-            object: with_object.then_some(&self.object),
+            decoded: with_object.then_some(&self.object),
         });
     }
 }

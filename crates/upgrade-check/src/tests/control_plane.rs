@@ -1,7 +1,7 @@
 //! Tests the checks of etcd, flags, certificates and nodes.
 
 use super::cluster::{Cluster, members};
-use crate::{Certainty, FailurePhase};
+use crate::{FindingCertainty, UpgradeFailurePhase};
 use serde_json::json;
 
 #[test]
@@ -47,7 +47,7 @@ fn unknown_release_is_reported_as_unchecked() {
 #[test]
 fn reports_removed_members_before_etcd_3_6() {
     let mut cluster = Cluster::new("v1.33.13", "3.5.24");
-    cluster.facts.etcd.stored = members(&[], &[1, 2, 3, 0x4f]);
+    cluster.input.etcd.stored = members(&[], &[1, 2, 3, 0x4f]);
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-removed-members");
     assert!(
@@ -62,28 +62,28 @@ fn reports_removed_members_before_etcd_3_6() {
     );
     // etcd 3.6 already uses the stored list.
     cluster = Cluster::new("v1.34.4", "3.6.5");
-    cluster.facts.etcd.stored = members(&[], &[1, 2, 3, 4]);
+    cluster.input.etcd.stored = members(&[], &[1, 2, 3, 4]);
     cluster.assert_no_findings();
 }
 
 #[test]
 fn reports_multiple_voters_stored_as_learners() {
     let mut cluster = Cluster::new("v1.33.13", "3.5.19");
-    cluster.facts.etcd.stored = members(&[2], &[1, 2, 3]);
+    cluster.input.etcd.stored = members(&[2], &[1, 2, 3]);
     cluster.assert_no_findings();
-    cluster.facts.etcd.stored = members(&[2, 3], &[1, 2, 3]);
+    cluster.input.etcd.stored = members(&[2, 3], &[1, 2, 3]);
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-learners");
     assert!(finding.problem.contains("node-2, node-3"), "{finding:?}");
     // Actual learners are not a problem.
-    cluster.facts.etcd.listed = members(&[2, 3], &[1, 2, 3]);
+    cluster.input.etcd.listed = members(&[2, 3], &[1, 2, 3]);
     cluster.assert_no_findings();
 }
 
 #[test]
 fn rke2_patch_release_determines_etcd() {
     let mut cluster = Cluster::new("v1.33.9+rke2r1", "3.5.26-k3s1");
-    cluster.facts.etcd.stored = members(&[], &[1, 2, 3, 4]);
+    cluster.input.etcd.stored = members(&[], &[1, 2, 3, 4]);
     cluster.to = Some("v1.33.10+rke2r1");
     cluster.assert_no_findings();
     cluster.to = Some("v1.33.11+rke2r1");
@@ -95,12 +95,12 @@ fn reports_old_etcd_and_pending_downgrade() {
     let mut cluster = Cluster::new("v1.36.8", "3.6.8");
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-patch-release");
-    assert!(!finding.blocks && finding.certainty == Certainty::Possible);
+    assert!(!finding.blocks && finding.certainty == FindingCertainty::Possible);
     // A single member needs no rolling upgrade.
-    cluster.facts.etcd.listed = members(&[], &[1]);
-    cluster.facts.etcd.stored = members(&[], &[1]);
+    cluster.input.etcd.listed = members(&[], &[1]);
+    cluster.input.etcd.stored = members(&[], &[1]);
     cluster.assert_no_findings();
-    cluster.facts.etcd.downgrade = Some("3.5.0".into());
+    cluster.input.etcd.downgrade = Some("3.5.0".into());
     let finding = cluster.finding();
     assert!(finding.blocks && finding.commands[0].ends_with("downgrade cancel"));
 }
@@ -108,7 +108,7 @@ fn reports_old_etcd_and_pending_downgrade() {
 #[test]
 fn v2_data_blocks_etcd_3_6() {
     let mut cluster = Cluster::new("v1.33.5", "3.5.26");
-    cluster.facts.etcd.has_v2_data = true;
+    cluster.input.etcd.has_v2_data = true;
     let finding = cluster.finding();
     assert_eq!((&*finding.check, finding.blocks), ("etcd-v2-data", true));
     assert!(finding.commands[0].contains("/v2/keys/"));
@@ -412,18 +412,18 @@ fn reports_expiring_certificates_but_not_leftovers() {
         !finding.blocks && finding.problem.contains("expires on 2027-01-05"),
         "{finding:?}"
     );
-    cluster.facts.now = super::cluster::time("2027-01-06T00:00:00Z");
+    cluster.input.now = super::cluster::time("2027-01-06T00:00:00Z");
     assert!(cluster.finding().blocks);
-    cluster.facts.now = super::cluster::time("2026-12-01T00:00:00Z");
+    cluster.input.now = super::cluster::time("2026-12-01T00:00:00Z");
     cluster.assert_no_findings();
 }
 
 #[test]
 fn reports_wrong_bootstrap_token() {
     let mut cluster = Cluster::new("v1.36.2+k3s1", "3.6.11");
-    cluster.facts.opens_bootstrap = Some(true);
+    cluster.input.token_matches = Some(true);
     cluster.assert_no_findings();
-    cluster.facts.opens_bootstrap = Some(false);
+    cluster.input.token_matches = Some(false);
     let finding = cluster.finding();
-    assert!(finding.blocks && finding.breaks == FailurePhase::After);
+    assert!(finding.blocks && finding.breaks == UpgradeFailurePhase::After);
 }

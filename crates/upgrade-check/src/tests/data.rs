@@ -1,7 +1,7 @@
 //! Tests the checks of stored versions, deprecated API clients and legacy CRDs.
 
 use super::cluster::Cluster;
-use crate::{FailurePhase, merge_reports};
+use crate::{UpgradeFailurePhase, merge_reports};
 use serde_json::{Value, json};
 
 fn typed_object(api_version: &str, kind: &str) -> Value {
@@ -22,7 +22,7 @@ fn reports_undecodable_objects_with_rewrite_command() {
         cluster.add("priorityclasses", name, old);
     }
     let finding = cluster.finding();
-    assert!(finding.blocks && finding.breaks == FailurePhase::During);
+    assert!(finding.blocks && finding.breaks == UpgradeFailurePhase::During);
     assert!(
         finding.problem.starts_with("5 PriorityClass objects")
             && finding.problem.contains("a, b, c and 2 more"),
@@ -233,8 +233,8 @@ fn merge_deduplicates_findings() {
         typed_object("scheduling.k8s.io/v1alpha1", "PriorityClass"),
     );
     let first = cluster.report();
-    cluster.facts.node = "node-2".into();
-    cluster.facts.etcd.downgrade = Some("3.5.0".into());
+    cluster.input.node = "node-2".into();
+    cluster.input.etcd.downgrade = Some("3.5.0".into());
     let all = merge_reports(vec![first, cluster.report()]).unwrap();
     let checks: Vec<_> = all.findings.iter().map(|one| &*one.check).collect();
     assert_eq!(checks, ["etcd-downgrade", "unreadable-objects"]);

@@ -1,7 +1,7 @@
 //! Tests the checks of webhooks, aggregated APIs, disruption budgets and volumes.
 
 use super::cluster::{Cluster, test_object};
-use crate::Certainty;
+use crate::FindingCertainty;
 use serde_json::{Value, json};
 
 fn hook(rule: &Value, more: Value) -> Value {
@@ -81,7 +81,7 @@ fn reports_webhooks_that_block_kubeadm() {
     let nodes = rule("", "nodes");
     cluster.add(CONFIGURATIONS, "guard", hook(&nodes, conditions));
     let finding = cluster.finding();
-    assert!(!finding.blocks && finding.certainty == Certainty::Possible);
+    assert!(!finding.blocks && finding.certainty == FindingCertainty::Possible);
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn never_suggests_patching_operator_budgets() {
         cluster.add(BUDGETS, "data/db", budget);
         let finding = cluster.finding();
         assert!(
-            !finding.blocks && finding.certainty == Certainty::Possible,
+            !finding.blocks && finding.certainty == FindingCertainty::Possible,
             "{finding:?}"
         );
         assert_eq!(finding.commands, ["kubectl describe pdb db -n data"]);

@@ -5,7 +5,7 @@ use change_log::LoggedKeyState;
 use disk::progress::NoopMonitor;
 use jiff::Timestamp;
 use repository::change_log::{
-    ChangeLog, ChangeLogError, ChangeLogEvent, IngestSummary, SnapshotOrigin,
+    ChangeLog, ChangeLogError, ChangeLogEvent, IngestSummary, SnapshotClusterAndTime,
 };
 use repository::directory::Repository;
 use std::path::Path;
@@ -54,7 +54,7 @@ pub(crate) fn take_later(
     now: i64,
     reserve_bytes: u64,
 ) -> Result<IngestSummary, ChangeLogError> {
-    let reading = SnapshotOrigin {
+    let reading = SnapshotClusterAndTime {
         cluster_id: CLUSTER,
         at: at(minute),
     };

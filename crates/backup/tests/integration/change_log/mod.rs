@@ -41,7 +41,7 @@ fn readings_in(dir: &Path, variable: &str, fault: &str) -> std::process::Output 
 }
 
 #[test]
-#[ignore = "other tests run it in a process of its own"]
+#[ignore = "helper that other tests run in a separate process"]
 fn the_readings_of_another_process() {
     let Some(dir) = std::env::var_os(CHILD) else {
         return;
@@ -209,7 +209,7 @@ fn earlier_state_is_ignored_and_reset_starts_an_incarnation() {
         emptied.put(b"other", b"value");
     }
     let emptied = write(&emptied.database(), &BoltFileOptions::default());
-    assert!(take(&log, &emptied, 16).unwrap().is_new_life);
+    assert!(take(&log, &emptied, 16).unwrap().is_new_incarnation);
     assert_eq!(log.list_segments().unwrap().len(), before.len() + 1);
 }
 
@@ -275,8 +275,8 @@ fn bad_sector_loses_only_one_segment() {
         matches!(
             &events[..],
             [
-                ChangeLogEvent::SetAside { segment: one, .. },
-                ChangeLogEvent::SetAside { segment: other, .. },
+                ChangeLogEvent::Quarantined { segment: one, .. },
+                ChangeLogEvent::Quarantined { segment: other, .. },
                 ChangeLogEvent::Lost { segment: lost, .. },
             ] if one == lost && other != lost
         ),
@@ -312,7 +312,7 @@ fn temporarily_unreadable_segment_is_reinstated() {
         matches!(
             &events[..],
             [
-                ChangeLogEvent::SetAside { .. },
+                ChangeLogEvent::Quarantined { .. },
                 ChangeLogEvent::Readable { .. }
             ]
         ),
@@ -335,7 +335,7 @@ fn bad_sector_in_the_key_index_loses_nothing() {
     damage(&disk, &disk.path().join(".changes/places"), 2);
     for minute in [10, 15] {
         let taken = take(&log, &noisy_database(1000 + minute), minute).unwrap();
-        assert_eq!((taken.gap, taken.is_new_life), (None, false));
+        assert_eq!((taken.gap, taken.is_new_incarnation), (None, false));
     }
 }
 
@@ -380,7 +380,7 @@ fn backup_within_a_gap_is_not_a_new_incarnation() {
         IngestSummary::default()
     );
     let taken = take(&log, &database(25), 25).unwrap();
-    assert_eq!((taken.gap, taken.is_new_life), (None, false));
+    assert_eq!((taken.gap, taken.is_new_incarnation), (None, false));
 }
 
 /// A backup run shortened the log to free space and then failed. After a restart, the server reads
@@ -399,9 +399,9 @@ fn backup_older_than_the_log_is_not_a_new_incarnation() {
         let again = take_later(&log, &database(backup_at), backup_at, 21, 1);
         assert_eq!(again.unwrap(), IngestSummary::default());
         let taken = take(&log, &database(25), 25).unwrap();
-        assert_eq!((taken.gap, taken.is_new_life), (None, false));
+        assert_eq!((taken.gap, taken.is_new_incarnation), (None, false));
         // A member that was restored from that backup is newer than the log.
-        assert!(take(&log, &database(12), 30).unwrap().is_new_life);
+        assert!(take(&log, &database(12), 30).unwrap().is_new_incarnation);
     }
 }
 
@@ -445,7 +445,7 @@ fn the_log_has_what_a_real_etcd_had_at_each_revision() {
             }
             let snapshot = std::fs::read(server.snapshot(&format!("{round}.db"), &[])).unwrap();
             let taken = take(&log, &snapshot[..snapshot.len() - 32], round * 5).unwrap();
-            assert_eq!((taken.gap, taken.is_new_life), (None, false));
+            assert_eq!((taken.gap, taken.is_new_incarnation), (None, false));
             // Like the API server, compact up to an earlier revision.
             client.compact(revision - 10);
         }
@@ -455,7 +455,7 @@ fn the_log_has_what_a_real_etcd_had_at_each_revision() {
             let found = match history.state(key.as_bytes(), revision).unwrap() {
                 LoggedKeyState::Exists { stored, .. } => {
                     let stored = stored.unwrap();
-                    let value = etcd_file::wire::first_field(&stored, 5).unwrap();
+                    let value = etcd_file::protobuf_wire::first_field(&stored, 5).unwrap();
                     String::from_utf8(value.to_vec()).unwrap()
                 }
                 LoggedKeyState::Deleted { .. }

@@ -3,7 +3,7 @@
 
 use crate::change_log::fixture::{at, database, log_in, take};
 use disk::progress::NoopMonitor;
-use repository::change_log::{ChangeLog, SyncOutcome, SyncRequests};
+use repository::change_log::{ChangeLog, ChangeLogSyncOutcome, ChangeLogSyncRequests};
 use repository::directory::{Repository, ServerLock};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +12,10 @@ use tempfile::TempDir;
 use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 /// Returns what a command learns if the server handles its request with `serve`.
-fn request(dir: &Path, serve: impl FnOnce(&ChangeLog, SyncRequests)) -> SyncOutcome {
+fn request(
+    dir: &Path,
+    serve: impl FnOnce(&ChangeLog, ChangeLogSyncRequests),
+) -> ChangeLogSyncOutcome {
     let (repository, log) = (Repository::open(dir).unwrap(), log_in(dir));
     take(&log, &database(5), 5).unwrap();
     let _server = ServerLock::try_acquire(dir).unwrap().unwrap();
@@ -48,7 +51,7 @@ fn a_request_stays_pending_when_the_clock_jumps() {
         wishes.answer(Some("etcd is down"));
         start_writing(log);
     });
-    assert_eq!(newest, SyncOutcome::Unknown("etcd is down".into()));
+    assert_eq!(newest, ChangeLogSyncOutcome::Unknown("etcd is down".into()));
 }
 
 #[test]
@@ -61,7 +64,7 @@ fn a_full_disk_does_not_turn_a_problem_into_success() {
         disk.leave_free(0);
         wishes.answer(Some(&problem));
     });
-    let SyncOutcome::Unknown(reason) = newest else {
+    let ChangeLogSyncOutcome::Unknown(reason) = newest else {
         panic!("{newest:?}");
     };
     assert!(reason.len() < problem.len(), "the disk was not full");
@@ -71,7 +74,7 @@ fn a_full_disk_does_not_turn_a_problem_into_success() {
 fn an_answer_that_nobody_waits_for_is_removed() {
     let dir = TempDir::new().unwrap();
     let newest = request(dir.path(), |_, wishes| wishes.answer(None));
-    assert_eq!(newest, SyncOutcome::Known);
+    assert_eq!(newest, ChangeLogSyncOutcome::Known);
     std::fs::write(dir.path().join(".changes/.wish-killed"), "etcd is down").unwrap();
     start_writing(&log_in(dir.path()));
     assert_eq!(request_files(dir.path()), Vec::<PathBuf>::new());

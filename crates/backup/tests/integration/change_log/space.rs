@@ -18,7 +18,7 @@ fn changes_that_would_fill_the_disk_are_refused() {
     // These changes take 3 MiB.
     let refused = take(&log, &noisy_database(200), 10).unwrap_err();
     assert!(
-        matches!(refused, ChangeLogError::NoRoom { .. }),
+        matches!(refused, ChangeLogError::OverBudget { .. }),
         "{refused}"
     );
     assert_eq!(take(&log, &noisy_database(30), 15).unwrap().gap, None);
@@ -42,7 +42,7 @@ fn a_young_log_has_no_gap_when_the_disk_is_short_of_space_for_a_while() {
     let log = log_in(dir.path());
     for minute in [5, 10, 15] {
         let taken = take_later(&log, &database(minute), minute, minute, ALL).unwrap();
-        assert_eq!((taken.gap, taken.is_new_life), (None, false));
+        assert_eq!((taken.gap, taken.is_new_incarnation), (None, false));
     }
     assert_eq!(*events.lock().unwrap(), []);
 }
@@ -112,7 +112,7 @@ fn only_a_lasting_shortage_shortens_the_log() {
     let events = events.lock().unwrap();
     let since = now.since;
     assert!(
-        matches!(events.last(), Some(ChangeLogEvent::Shortened { since: found, .. }) if *found == since),
+        matches!(events.last(), Some(ChangeLogEvent::Truncated { since: found, .. }) if *found == since),
         "{events:?}"
     );
 }

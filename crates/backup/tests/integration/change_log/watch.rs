@@ -2,15 +2,15 @@
 //! handles reconnects, bursts and a lost quorum.
 
 use crate::change_log::fixture::{log_in, observed_in};
-use backup::change_feed::follower::{Follower, FollowerConnection};
-use backup::change_feed::settings::FollowSettings;
+use backup::change_feed::follower::{ChangeFeedConnection, ChangeFeedFollower};
+use backup::change_feed::settings::ChangeFeedSettings;
 use change_log::{LogRecordKind, SegmentHeader};
 use disk::DiskWatchdog;
 use disk::progress::{NoopMonitor, ProgressMonitor, SharedMonitor};
 use etcd_client::ConnectionConfig;
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
-use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, SnapshotOrigin};
+use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, SnapshotClusterAndTime};
 use repository::directory::Repository;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -47,8 +47,8 @@ impl WatchedLog {
         self.log.clone()
     }
 
-    async fn connect(&self) -> FollowerConnection {
-        let settings = FollowSettings {
+    async fn connect(&self) -> ChangeFeedConnection {
+        let settings = ChangeFeedSettings {
             connection: ConnectionConfig {
                 endpoint: self.endpoint.clone(),
                 ..ConnectionConfig::default()
@@ -57,21 +57,21 @@ impl WatchedLog {
             data_dir: None,
         };
         let disk = DiskWatchdog::default();
-        let connected = FollowerConnection::new(self.log(), settings, Timestamp::now, &disk);
+        let connected = ChangeFeedConnection::new(self.log(), settings, Timestamp::now, &disk);
         connected.await.unwrap()
     }
 
-    fn catch_up(&self) -> Follower {
+    fn catch_up(&self) -> ChangeFeedFollower {
         self.catch_up_with(&(Arc::new(NoopMonitor) as SharedMonitor))
     }
 
-    fn catch_up_with(&self, monitor: &SharedMonitor) -> Follower {
+    fn catch_up_with(&self, monitor: &SharedMonitor) -> ChangeFeedFollower {
         let repository = Repository::open(self.dir.path()).unwrap();
         let caught_up = async { self.connect().await.catch_up(&repository, monitor).await };
         self.runtime.block_on(caught_up).unwrap().0
     }
 
-    fn replay(&self) -> Result<Follower, ChangeLogError> {
+    fn replay(&self) -> Result<ChangeFeedFollower, ChangeLogError> {
         self.runtime.block_on(async {
             let mut follower = self.connect().await.replay().await?;
             follower.sync().await?;
@@ -79,7 +79,7 @@ impl WatchedLog {
         })
     }
 
-    fn flush(&self, follower: &mut Follower) {
+    fn flush(&self, follower: &mut ChangeFeedFollower) {
         // On a loaded machine, the quorum check can time out.
         wait_until(|| match self.runtime.block_on(follower.sync()) {
             Err(error) if error.is_stalled_member() => false,
@@ -180,8 +180,8 @@ fn a_watch_and_snapshots_produce_identical_segments() {
             watched.flush(&mut follower);
             let snapshot = std::fs::read(server.snapshot(&format!("{round}.db"), &[])).unwrap();
             let name = watched.log().list_segments().unwrap().pop().unwrap().name;
-            let reading = SnapshotOrigin {
-                cluster_id: name.life.cluster_id,
+            let reading = SnapshotClusterAndTime {
+                cluster_id: name.incarnation.cluster_id,
                 at: Timestamp::now(),
             };
             let writer = expected.writer(Some(1), reading.at, Arc::new(NoopMonitor));
@@ -253,7 +253,7 @@ fn a_reconnect_verifies_that_the_history_continues() {
     drop(watched.catch_up());
     let (newest, _) = segments(&watched.log()).pop().unwrap();
     assert_eq!(
-        (newest.life, &newest.cluster_id),
+        (newest.incarnation, &newest.cluster_id),
         (2, &before[0].0.cluster_id)
     );
     // Changes that were compacted while there was no watch show as a gap.

@@ -2,10 +2,10 @@
 //! bounded even for millions of elements.
 
 use super::error::RewriteError;
-use super::pages::{BranchElement, LeafElement, MAX_ELEMENTS};
-use super::spine::{leaves_before, reusable_edge};
+use super::page_encoder::{BranchElement, LeafElement, MAX_ELEMENTS};
+use super::tree_right_edge::{leaves_before, reusable_edge};
 use crate::bolt::meta::PAGE_HEADER_BYTES;
-use crate::bolt::rewrite::bucket_rewrite::BoltRewrite;
+use crate::bolt::rewrite::replace_buckets::BoltRewrite;
 
 /// Appends to a top-level bucket of any size. Only the branches from the root to the last leaf are
 /// rewritten; the leaf itself is reused.
@@ -22,7 +22,7 @@ pub struct BucketAppender<'r, 'b, 'f> {
 }
 
 /// Completed pages and their position in the file.
-pub struct CompletedPages {
+pub struct PagesToWrite {
     /// The file offset in bytes.
     pub offset: u64,
     pub bytes: Vec<u8>,
@@ -63,7 +63,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
         end: &[u8],
     ) -> Result<BucketAppender<'r, 'b, 'f>, RewriteError> {
         let (bolt, root) = (self.bolt, self.root_page(bucket));
-        let mut appending = BucketAppender {
+        let mut appender = BucketAppender {
             rewrite: self,
             bucket: bucket.into(),
             last: None,
@@ -73,29 +73,29 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
             is_changed: true,
         };
         // The last leaf can have elements on both sides of `end`.
-        let mut cut: Option<BranchElement> = None;
+        let mut last_leaf: Option<BranchElement> = None;
         if let Some(root) = root {
             leaves_before(bolt, (root, 0), end, &mut |leaf| {
-                let whole = cut.replace(leaf);
-                whole.map_or(Ok(()), |whole| appending.add_leaf(whole))
+                let previous = last_leaf.replace(leaf);
+                previous.map_or(Ok(()), |previous| appender.add_leaf(previous))
             })?;
         }
         if let Some(mut cursor) = bolt.cursor(bucket)? {
-            if let Some(cut) = cut {
-                cursor.seek(&cut.key)?;
+            if let Some(last_leaf) = last_leaf {
+                cursor.seek(&last_leaf.key)?;
             }
             while let Some(mut item) = cursor.next()?.filter(|item| item.key < end) {
-                appending.push(item.key, &item.value.read_all()?)?;
+                appender.push(item.key, &item.value.read_all()?)?;
             }
         }
-        Ok(appending)
+        Ok(appender)
     }
 
     /// Appends one element to a bucket. Its key must sort after all existing keys.
     pub fn append(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), RewriteError> {
-        let mut appending = self.start_append(bucket)?;
-        appending.push(key, value)?;
-        appending.finish()?;
+        let mut appender = self.start_append(bucket)?;
+        appender.push(key, value)?;
+        appender.finish()?;
         Ok(())
     }
 }
@@ -149,10 +149,10 @@ impl<'r, 'b, 'f> BucketAppender<'r, 'b, 'f> {
 
     /// Takes the completed pages once there are enough for a write. The caller must write them
     /// before the rest of the change.
-    pub fn take_completed_pages(&mut self) -> Option<CompletedPages> {
+    pub fn take_completed_pages(&mut self) -> Option<PagesToWrite> {
         const ENOUGH_BYTES: usize = 1 << 20;
         let (offset, bytes) = self.rewrite.new.take(ENOUGH_BYTES)?;
-        Some(CompletedPages { offset, bytes })
+        Some(PagesToWrite { offset, bytes })
     }
 
     /// Finishes the bucket and returns the enclosing rewrite.

@@ -42,7 +42,7 @@ impl From<CursorError> for RewriteError {
 
 /// The writes that apply a rewrite. Truncate the file to `old_bytes`, write and sync the pages, and
 /// only then write the metas.
-pub struct PendingWrites {
+pub struct BoltRewriteOutput {
     /// The offset of the new pages, after all pages in use or already written. The file may be
     /// longer.
     pub old_bytes: u64,

@@ -4,15 +4,15 @@
 //! is rewritten past the high-water mark, so the database is unchanged until the metas are written.
 //! No free list is stored, so bbolt finds the orphaned pages when it opens the file.
 //!
-//! `bucket_rewrite` replaces small buckets, `bucket_appender` and `spine` extend large ones, and `pages` encodes
+//! `replace_buckets` replaces small buckets, `bucket_appender` and `tree_right_edge` extend large ones, and `page_encoder` encodes
 //! the result.
 
 mod bucket_appender;
-mod bucket_rewrite;
 mod error;
-mod pages;
-mod spine;
+mod page_encoder;
+mod replace_buckets;
+mod tree_right_edge;
 
-pub use bucket_appender::{BucketAppender, CompletedPages};
-pub use bucket_rewrite::{BoltRewrite, BucketEntries};
-pub use error::{PendingWrites, RewriteError};
+pub use bucket_appender::{BucketAppender, PagesToWrite};
+pub use error::{BoltRewriteOutput, RewriteError};
+pub use replace_buckets::{BoltRewrite, BucketEntries};

@@ -1,8 +1,8 @@
 //! Defines flags that several commands share.
 
+pub(crate) mod etcd_connection;
 #[cfg(feature = "kubernetes")]
-pub(crate) mod cluster;
-pub(crate) mod connection;
+pub(crate) mod kubectl_connection;
 pub(crate) mod node;
 #[cfg(feature = "offsite")]
 pub(crate) mod offsite;

@@ -1,7 +1,7 @@
 //! Defines the flags that describe the node and its etcd.
 
-use crate::cli::flags::connection::ConnectionArgs;
-use backup::node::{NodeBackupSettings, NodeDiscoveryError, NodeOptions};
+use crate::cli::flags::etcd_connection::ConnectionArgs;
+use backup::node_discovery::{NodeBackupSettings, NodeDiscoveryError, NodeDiscoveryOptions};
 use platform::Platform;
 use policy::metadata::{SnapshotSource, Trigger};
 use std::path::{Path, PathBuf};
@@ -65,9 +65,9 @@ impl From<SnapshotSourceArg> for Option<SnapshotSource> {
 
 impl NodeArgs {
     /// Converts the flags without reading the node's files.
-    pub(crate) fn options(&self) -> Result<NodeOptions, String> {
+    pub(crate) fn options(&self) -> Result<NodeDiscoveryOptions, String> {
         let bytes = |mib: u64| mib.saturating_mul(1 << 20);
-        Ok(NodeOptions {
+        Ok(NodeDiscoveryOptions {
             endpoints: self.endpoints.clone(),
             connection: self.connection.to_connection(String::new())?,
             host_root: self.host_root.clone(),

@@ -4,7 +4,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::tz::TimeZone;
 use offsite::format::OffsiteRetention;
 use offsite::store::{ObjectLockMode, StoreSettings, StoreUrl};
-use server::{RecipientKeySource, UploadConfig, UploadPlan, parse_upload_schedule};
+use server::{RecipientKeySource, UploadMode, UploadPlan, parse_upload_schedule};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -50,9 +50,9 @@ pub(crate) struct OffsiteArgs {
 
 impl OffsiteArgs {
     /// Validates the flags and builds the upload configuration.
-    pub(crate) fn config(&self, zone: &TimeZone) -> Result<UploadConfig, String> {
-        let Some(place) = &self.offsite else {
-            return Ok(UploadConfig::Disabled);
+    pub(crate) fn config(&self, zone: &TimeZone) -> Result<UploadMode, String> {
+        let Some(url) = &self.offsite else {
+            return Ok(UploadMode::Disabled);
         };
         let Some(recipients) = &self.offsite_recipients else {
             return Err(
@@ -64,9 +64,9 @@ impl OffsiteArgs {
         };
         let keys = RecipientKeySource::File(recipients.clone());
         keys.recipients().map_err(|error| error.to_string())?;
-        let times = parse_upload_schedule(&self.offsite_schedule, zone.clone());
-        Ok(UploadConfig::Enabled(Arc::new(UploadPlan {
-            place: place.clone(),
+        let schedule = parse_upload_schedule(&self.offsite_schedule, zone.clone());
+        Ok(UploadMode::Enabled(Arc::new(UploadPlan {
+            url: url.clone(),
             store: StoreSettings {
                 credentials: self.offsite_credentials.clone(),
                 lock: self.offsite_lock,
@@ -75,7 +75,7 @@ impl OffsiteArgs {
                     .map(|mib| mib.saturating_mul(1 << 20)),
             },
             keys,
-            times: times.map_err(|error| format!("--offsite-schedule: {error}"))?,
+            schedule: schedule.map_err(|error| format!("--offsite-schedule: {error}"))?,
             keep: self.offsite_keep,
         })))
     }

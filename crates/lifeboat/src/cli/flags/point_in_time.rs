@@ -1,7 +1,7 @@
 //! Defines the point-in-time recovery flags.
 
 use jiff::Zoned;
-use policy::point_in_time::parse_time;
+use policy::time_parser::parse_time;
 use restore::RecoveryTarget;
 
 #[derive(Debug, Clone, clap::Args)]

@@ -20,7 +20,7 @@ pub(crate) struct BumpArgs {
 /// Parses the flags, rejecting the same combinations as `etcdutl`.
 pub(crate) fn parse_bump(args: &BumpArgs) -> Result<RevisionBump, String> {
     if let Some(revision) = args.bump_to_revision {
-        return Ok(RevisionBump::To(revision));
+        return Ok(RevisionBump::Absolute(revision));
     }
     let number = match args.bump_revision.as_deref() {
         Some("auto") => return Ok(RevisionBump::Auto),
@@ -38,7 +38,7 @@ pub(crate) fn parse_bump(args: &BumpArgs) -> Result<RevisionBump, String> {
                 .into(),
         ),
         (number, true) => i64::try_from(number)
-            .map(RevisionBump::By)
+            .map(RevisionBump::Relative)
             .map_err(|_| format!("--bump-revision {number} is too large")),
     }
 }

@@ -1,6 +1,6 @@
 //! Defines the flags for serving metrics over TLS, named as in kube-rbac-proxy and Kubernetes.
 
-use server::{CertificateFiles, SecureListenerConfig};
+use server::{MetricsCertFiles, MetricsTlsConfig};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -26,23 +26,23 @@ pub(crate) struct SecureMetricsArgs {
 }
 
 impl SecureMetricsArgs {
-    pub(crate) fn listener(&self) -> Option<SecureListenerConfig> {
+    pub(crate) fn listener(&self) -> Option<MetricsTlsConfig> {
         let files = self
             .tls_cert_file
             .clone()
             .zip(self.tls_private_key_file.clone());
-        Some(SecureListenerConfig {
+        Some(MetricsTlsConfig {
             address: self.secure_listen_address?,
-            files: files.map(|(certificate, key)| CertificateFiles { certificate, key }),
+            files: files.map(|(certificate, key)| MetricsCertFiles { certificate, key }),
         })
     }
 }
 
 /// Accepts brackets around IPv4 addresses too, so that `[$(POD_IP)]:9079` works in any cluster.
 fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
-    let without = text.replace(['[', ']'], "");
+    let unbracketed = text.replace(['[', ']'], "");
     text.parse()
-        .or_else(|_| without.parse())
+        .or_else(|_| unbracketed.parse())
         .map_err(|_| "expected an IP address and a port, such as 0.0.0.0:9079".into())
 }
 

@@ -2,18 +2,18 @@
 
 pub(crate) mod terminal;
 
+use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::SourceArgs;
 use crate::cli::color::Painter;
 use crate::cli::exit_code::{self, usage_error};
-use crate::cli::flags::connection::UserArgs;
+use crate::cli::flags::etcd_connection::UserArgs;
 use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::prompt::Confirmation;
-use crate::cli::runtime::runtime;
 use recovery::diagnosis::{
-    DataDirState, MemberState, NodeFacts, NodeSituation, RecoveryAdvice, advise,
+    DataDirState, DiagnosedSituation, DiagnosisInputs, LocalMemberState, RecoveryAdvice, advise,
 };
-use recovery::journal::MultiMemberRestore;
+use recovery::journal::MultiMemberRestoreSettings;
 use recovery::{ClusterRestoreOptions, LocalNode, RecoveryError, RestoreFrom};
 use repository::directory::DEFAULT_ROOT;
 use restore::new_cluster::initial_cluster::InitialCluster;
@@ -142,7 +142,7 @@ pub(crate) struct Args {
 struct Diagnosis<'f> {
     node: &'f str,
     #[serde(flatten)]
-    facts: &'f NodeFacts,
+    facts: &'f DiagnosisInputs,
     #[serde(flatten)]
     advice: &'f RecoveryAdvice,
 }
@@ -205,7 +205,10 @@ impl Args {
 
 impl Args {
     /// Parses the multi-node restore flags. The first node uses `random` as the restore ID.
-    fn multi_node_restore(&self, random: RestoreId) -> Result<Option<MultiMemberRestore>, String> {
+    fn multi_node_restore(
+        &self,
+        random: RestoreId,
+    ) -> Result<Option<MultiMemberRestoreSettings>, String> {
         let Some(members) = &self.members else {
             return Ok(None);
         };
@@ -214,7 +217,7 @@ impl Args {
         let id = given
             .unwrap_or(Ok(random))
             .map_err(|problem| problem.to_string())?;
-        Ok(Some(MultiMemberRestore {
+        Ok(Some(MultiMemberRestoreSettings {
             members: members.clone(),
             restore_id: id.as_str().to_string(),
             revision: self.bump_to_revision,
@@ -227,44 +230,44 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return Err(usage_error(problem));
     }
     let user = args.user.to_user().map_err(usage_error)?;
-    let moment = args.moment.point_in_time().map_err(usage_error)?;
-    if moment.is_some() && args.backup.is_none() {
+    let target = args.moment.point_in_time().map_err(usage_error)?;
+    if target.is_some() && args.backup.is_none() {
         return Err(usage_error(
             "--at and --at-revision can only be used with a BACKUP argument, such as `latest`",
         ));
     }
-    let together = args
+    let multi_node = args
         .multi_node_restore(random_restore_id()?)
         .map_err(usage_error)?;
     let backup = args.backup.as_deref();
-    let backup = backup.map(|text| args.source.download_if_url(text, &args.backup_path, moment));
+    let backup = backup.map(|text| args.source.download_if_url(text, &args.backup_path, target));
     let backup = backup.transpose()?;
     let runtime = runtime()?;
-    let node = LocalNode::load(&args.backup_path, (backup.as_deref(), moment), user);
+    let node = LocalNode::load(&args.backup_path, (backup.as_deref(), target), user);
     let node = match runtime.block_on(node) {
         Ok(node) => node,
-        Err(RecoveryError::HasOwnTools(tools)) if tools.has_quorum && !args.has_action() => {
+        Err(RecoveryError::PlatformManaged(tools)) if tools.has_quorum && !args.has_action() => {
             output::print(&format!("{}\n", tools.text));
             return Ok(exit_code::SUCCESS);
         }
         Err(error) => return Err(error.into()),
     };
     let terminal = &TerminalConsole {
-        consent: Confirmation { is_given: args.yes },
+        confirmation: Confirmation { is_given: args.yes },
         print: output::print,
     };
     if args.is_restore() {
         let options = ClusterRestoreOptions {
             from: match backup {
-                Some(backup) => RestoreFrom::Backup { backup, moment },
+                Some(backup) => RestoreFrom::Backup { backup, target },
                 None if args.newest => RestoreFrom::Newest,
-                None => RestoreFrom::ThisDisk,
+                None => RestoreFrom::LocalDisk,
             },
             without: args.without,
-            together,
+            together: multi_node,
             skip_hash_check: args.skip_hash_check,
             allow_corrupt_alarm: args.allow_corrupt_alarm,
-            is_plan: args.plan,
+            dry_run: args.plan,
         };
         runtime.block_on(recovery::restore(node, options, terminal))?;
     } else if args.stand_down {
@@ -286,7 +289,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::SUCCESS)
 }
 
-fn print_diagnosis(node: &LocalNode, facts: &NodeFacts, format: Format) -> anyhow::Result<u8> {
+fn print_diagnosis(
+    node: &LocalNode,
+    facts: &DiagnosisInputs,
+    format: Format,
+) -> anyhow::Result<u8> {
     let advice = advise(facts);
     let text = match format {
         Format::Json => output::json(&Diagnosis {
@@ -298,29 +305,29 @@ fn print_diagnosis(node: &LocalNode, facts: &NodeFacts, format: Format) -> anyho
     };
     output::print(&text);
     Ok(match advice.situation {
-        NodeSituation::Healthy => exit_code::SUCCESS,
+        DiagnosedSituation::Healthy => exit_code::SUCCESS,
         _ => exit_code::FAILURE,
     })
 }
 
-fn format_diagnosis(node: &LocalNode, facts: &NodeFacts, advice: &RecoveryAdvice) -> String {
+fn format_diagnosis(node: &LocalNode, facts: &DiagnosisInputs, advice: &RecoveryAdvice) -> String {
     let member = match &facts.member {
-        MemberState::Quorum {
+        LocalMemberState::Quorum {
             revision, learner, ..
         } => {
             let learner = if *learner { " (learner)" } else { "" };
             format!("is running with quorum at revision {revision}{learner}")
         }
-        MemberState::NoQuorum { revision } => {
+        LocalMemberState::NoQuorum { revision } => {
             format!("is running without quorum at revision {revision}")
         }
-        MemberState::Unknown { problem } => {
+        LocalMemberState::Unknown { problem } => {
             format!(
                 "is running, but its quorum status is unknown: {}",
                 output::one_line(problem)
             )
         }
-        MemberState::Silent { problem } => {
+        LocalMemberState::Silent { problem } => {
             format!("is not responding: {}", output::one_line(problem))
         }
     };

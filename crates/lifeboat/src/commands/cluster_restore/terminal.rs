@@ -4,21 +4,21 @@ use crate::cli::output::{self, one_line, table};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::prompt::{Confirmation, choose, report_step};
 use disk::progress::ProgressMonitor;
-use kubernetes_objects::{ReviewConcern, VolumeAttachment};
+use kubernetes_objects::{PostRestoreConcern, VolumeAttachment};
 use recovery::{Console, ConsoleMessage, NotConfirmed};
-use restore::options::ranking::{RecoveryOption, best_recovery_option};
+use restore::recovery_options::ranking::{RecoveryOption, best_recovery_option};
 
 const MAX_LISTED_ATTACHMENTS: usize = 20;
 
 pub(crate) struct TerminalConsole {
-    pub(crate) consent: Confirmation,
+    pub(crate) confirmation: Confirmation,
     /// Prints plans and results. Lets a command keep standard output free for scripts.
     pub(crate) print: fn(&str),
 }
 
 impl Console for TerminalConsole {
-    fn show(&self, what: ConsoleMessage<'_>) {
-        match what {
+    fn show(&self, message: ConsoleMessage<'_>) {
+        match message {
             ConsoleMessage::Step(text) => report_step(text),
             ConsoleMessage::Reason(text) => output::note(text),
             ConsoleMessage::Result(text) => (self.print)(text),
@@ -29,9 +29,9 @@ impl Console for TerminalConsole {
         }
     }
 
-    fn confirm(&self, member: &str, what: &str) -> Result<(), NotConfirmed> {
-        let asked = self.consent.confirm_member(member, what);
-        asked.map_err(|error| NotConfirmed(output::with_causes(&error)))
+    fn confirm(&self, member: &str, message: &str) -> Result<(), NotConfirmed> {
+        let result = self.confirmation.confirm_member(member, message);
+        result.map_err(|error| NotConfirmed(output::with_causes(&error)))
     }
 
     fn choose<'o>(
@@ -65,11 +65,11 @@ pub(crate) fn options_table(all: &[RecoveryOption]) -> String {
 }
 
 fn format_attachments(all: &[VolumeAttachment]) -> String {
-    let rows = all.iter().take(MAX_LISTED_ATTACHMENTS).map(|one| {
+    let rows = all.iter().take(MAX_LISTED_ATTACHMENTS).map(|attachment| {
         [
-            one_line(&one.node),
-            one_line(one.volume.as_deref().unwrap_or("(inline volume)")),
-            one_line(&one.name),
+            one_line(&attachment.node),
+            one_line(attachment.volume.as_deref().unwrap_or("(inline volume)")),
+            one_line(&attachment.name),
         ]
     });
     let more = match all.len().saturating_sub(MAX_LISTED_ATTACHMENTS) {
@@ -86,11 +86,11 @@ fn format_attachments(all: &[VolumeAttachment]) -> String {
     )
 }
 
-fn format_concerns(all: &[ReviewConcern]) -> String {
+fn format_concerns(concerns: &[PostRestoreConcern]) -> String {
     let mut text = String::new();
-    for concern in all {
+    for concern in concerns {
         text += &match concern.reason.split_once(". ") {
-            Some((what, why)) => format!("\n{what} ({}). {why}.\n", concern.count),
+            Some((headline, detail)) => format!("\n{headline} ({}). {detail}.\n", concern.count),
             None => format!("\n{} ({}).\n", concern.reason, concern.count),
         };
         for name in &concern.names {

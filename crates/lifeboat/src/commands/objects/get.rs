@@ -1,8 +1,8 @@
 //! Implements `etcd-lifeboat get`, which shows objects at a point in time.
 
-use super::print::{self, ObjectOutputArgs};
+use super::object_output::{self, ObjectOutputArgs};
 use crate::commands::objects::raw;
-use crate::commands::objects::raw::select::{RawArgs, key_range};
+use crate::commands::objects::raw::key_selection::{RawArgs, key_range};
 use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs,
 };
@@ -24,13 +24,13 @@ Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "clean"])))]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: ObjectSelectorArgs,
+    objects: ObjectSelectorArgs,
     #[command(flatten)]
-    when: PointInTimeArgs,
+    point: PointInTimeArgs,
     #[command(flatten)]
     show: ObjectOutputArgs,
     #[command(flatten)]
-    place: HistorySourceArgs,
+    source: HistorySourceArgs,
     #[command(flatten)]
     raw: RawArgs,
     /// With --raw, print only the value, byte for byte
@@ -40,19 +40,19 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.raw.raw {
-        let keys = key_range(&args.which.what, args.raw.prefix)?;
+        let keys = key_range(&args.objects.what, args.raw.prefix)?;
         let format = (&args.show.output, args.print_value_only);
-        return raw::get::run(&keys, &args.when, &args.place, format);
+        return raw::get::run(&keys, &args.point, &args.source, format);
     }
-    let (history, snapshot) = args.place.open()?;
-    if snapshot.is_some() && args.when.at.is_some() {
+    let (history, snapshot) = args.source.open()?;
+    if snapshot.is_some() && args.point.at.is_some() {
         return Err(QueryError::TimeInSnapshot.into());
     }
     // A relative time is evaluated again afterward, so that it includes the changes just recorded.
-    history.catch_up(args.when.point_in_time()?.time());
+    history.catch_up(args.point.point_in_time()?.time());
     let query = GetQuery {
-        objects: args.which.to_selector(DEFAULT_NAMESPACE),
-        at: args.when.point_in_time()?,
+        objects: args.objects.to_selector(DEFAULT_NAMESPACE),
+        at: args.point.point_in_time()?,
     };
-    print::objects(&history, &query, args.show, args.which.is_single_object())
+    object_output::objects(&history, &query, args.show, args.objects.is_single_object())
 }

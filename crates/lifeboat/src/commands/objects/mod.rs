@@ -2,13 +2,13 @@
 //! the results; these modules parse flags and print tables, YAML and JSON.
 
 pub(crate) mod get;
-mod history_table;
+mod history_output;
 #[cfg(feature = "kubernetes")]
-pub(crate) mod in_cluster;
+pub(crate) mod kubectl_plugin;
 pub(crate) mod object_history;
-pub(crate) mod print;
+pub(crate) mod object_output;
 pub(crate) mod raw;
 pub(crate) mod selector_args;
 pub(crate) mod top;
 pub(crate) mod upgrade_check;
-mod upgrade_text;
+mod upgrade_report;

@@ -1,8 +1,8 @@
 //! Implements `etcd-lifeboat history`, which shows who changed objects and when.
 
-use super::history_table::{self, HistoryFormat};
+use super::history_output::{self, HistoryFormat};
 use crate::commands::objects::raw::key_history;
-use crate::commands::objects::raw::select::{RawArgs, key_range};
+use crate::commands::objects::raw::key_selection::{RawArgs, key_range};
 use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_optional_time,
 };
@@ -24,11 +24,11 @@ Examples:
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "sum", "status", "from"])))]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: ObjectSelectorArgs,
+    objects: ObjectSelectorArgs,
     #[command(flatten)]
-    how: LogArgs,
+    log: LogArgs,
     #[command(flatten)]
-    place: HistorySourceArgs,
+    source: HistorySourceArgs,
     #[command(flatten)]
     raw: RawArgs,
 }
@@ -60,20 +60,20 @@ pub(crate) struct LogArgs {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let (which, how) = (&args.which, &args.how);
+    let (selector, flags) = (&args.objects, &args.log);
     if args.raw.raw {
-        let shown = key_history::KeyLogOptions {
-            since: parse_optional_time(how.since.as_deref())?.unwrap_or(Timestamp::MIN),
-            limit: how.limit,
-            has_values: how.patch,
-            format: how.output,
+        let options = key_history::KeyLogOptions {
+            since: parse_optional_time(flags.since.as_deref())?.unwrap_or(Timestamp::MIN),
+            limit: flags.limit,
+            has_values: flags.patch,
+            format: flags.output,
         };
-        let keys = key_range(&which.what, args.raw.prefix)?;
-        return key_history::run(&keys, &args.place.backup_path, &shown);
+        let keys = key_range(&selector.what, args.raw.prefix)?;
+        return key_history::run(&keys, &args.source.backup_path, &options);
     }
-    let query = how.query(which.to_selector(DEFAULT_NAMESPACE))?;
-    let (history, _download) = args.place.open()?;
-    history_table::print(how.output, how.patch, |sink| history.log(&query, sink))
+    let query = flags.query(selector.to_selector(DEFAULT_NAMESPACE))?;
+    let (history, _download) = args.source.open()?;
+    history_output::print(flags.output, flags.patch, |sink| history.log(&query, sink))
 }
 
 impl LogArgs {

@@ -1,12 +1,12 @@
 //! Defines the flags that select objects (as in `kubectl get`), a point in time and a source.
 
-use super::print::warning_printer;
+use super::object_output::warning_printer;
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::cli::output;
 use jiff::{Timestamp, Zoned};
-use kubernetes_objects::Selector;
-use kubernetes_objects::selection::parse_resource_args;
-use policy::point_in_time::parse_time;
+use kubernetes_objects::LabelSelector;
+use kubernetes_objects::object_selection::parse_resource_args;
+use policy::time_parser::parse_time;
 use queries::local::{LocalHistory, LocalHistoryOptions};
 use queries::{BEFORE_DELETION, ObjectSelector, PointInTime};
 use repository::directory::{DEFAULT_ROOT, Repository};
@@ -29,14 +29,14 @@ pub(crate) struct ObjectSelectorArgs {
     pub(crate) all_namespaces: bool,
     /// Label selector, such as app=web
     #[arg(short = 'l', long, value_name = "LABELS")]
-    pub(crate) selector: Option<Selector>,
+    pub(crate) selector: Option<LabelSelector>,
 }
 
 impl ObjectSelectorArgs {
     pub(crate) fn to_selector(&self, default_namespace: &str) -> ObjectSelector {
         let namespace = self.namespace.as_deref().unwrap_or(default_namespace);
         ObjectSelector {
-            what: self.what.clone(),
+            resources: self.what.clone(),
             namespace: (!self.all_namespaces).then(|| namespace.into()),
             selector: self.selector.clone(),
         }
@@ -45,7 +45,7 @@ impl ObjectSelectorArgs {
     /// Returns whether exactly one object is selected by name.
     pub(crate) fn is_single_object(&self) -> bool {
         let named = parse_resource_args(&self.what).unwrap_or_default();
-        named.len() == 1 && named.iter().all(|one| one.name.is_some())
+        named.len() == 1 && named.iter().all(|arg| arg.name.is_some())
     }
 }
 
@@ -131,11 +131,11 @@ impl HistorySourceArgs {
         };
         let scratch = std::env::temp_dir();
         let source = self.source.resolve(from, &self.backup_path, &scratch)?;
-        if let Some(latest) = &source.chosen.latest {
+        if let Some(latest) = &source.selected.latest {
             output::note(&latest.reason);
         }
         let history =
-            LocalHistory::from_snapshot(source.chosen.path.clone(), options, warning_printer());
+            LocalHistory::from_snapshot(source.selected.path.clone(), options, warning_printer());
         Ok((history, Some(source)))
     }
 }

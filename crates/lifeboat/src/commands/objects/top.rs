@@ -1,14 +1,14 @@
 //! Implements `etcd-lifeboat top`, which shows what uses space in etcd and who writes it.
 
 use crate::cli::{exit_code, output};
-use crate::commands::objects::history_table::HistoryFormat;
+use crate::commands::objects::history_output::HistoryFormat;
 use crate::commands::objects::selector_args::EtcdPrefixArgs;
 use jiff::Timestamp;
 use kubernetes_objects::kubectl_name;
 use policy::quota::usage::{describe_usage, quota_warning};
 use queries::ClusterHistory;
 use queries::local::LocalHistory;
-use queries::result_line::{DatabaseUsage, ResourceUsage, ResultLine, TopReport};
+use queries::result_line::{DatabaseUsage, ResourceStorageUsage, ResultLine, StorageUsageReport};
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
 use text::time::format_local;
@@ -40,7 +40,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     print(read(repository, &args.prefix)?, args.output)
 }
 
-pub(super) fn print(top: TopReport, format: HistoryFormat) -> anyhow::Result<u8> {
+pub(super) fn print(top: StorageUsageReport, format: HistoryFormat) -> anyhow::Result<u8> {
     output::print(&match format {
         HistoryFormat::Json => output::json(&top)?,
         HistoryFormat::Table => table(&top),
@@ -50,33 +50,36 @@ pub(super) fn print(top: TopReport, format: HistoryFormat) -> anyhow::Result<u8>
 }
 
 /// Runs the query once no other heavy command is running beside the server.
-pub(crate) fn read(repository: Repository, prefix: &EtcdPrefixArgs) -> anyhow::Result<TopReport> {
+pub(crate) fn read(
+    repository: Repository,
+    prefix: &EtcdPrefixArgs,
+) -> anyhow::Result<StorageUsageReport> {
     let history = LocalHistory::from_directory(
         repository,
         prefix.options(),
-        super::print::warning_printer(),
+        super::object_output::warning_printer(),
     );
     history.catch_up(None);
-    let _turn = host::memory::acquire_permit()?;
+    let _permit = host::memory_guard::acquire_permit()?;
     Ok(history.top()?)
 }
 
-fn table(top: &TopReport) -> String {
+fn table(top: &StorageUsageReport) -> String {
     let or_dash =
         |text: &Option<String>| text.as_deref().map_or_else(|| "-".into(), output::one_line);
     // Most clusters do not share their etcd, so the prefix column is usually omitted.
-    let has_prefixes = top.all.iter().any(|used| used.etcd_prefix.is_some());
+    let has_prefixes = top.all.iter().any(|usage| usage.etcd_prefix.is_some());
     let skipped = usize::from(!has_prefixes);
-    let rows = top.all.iter().take(MAX_ROWS).map(|used| {
+    let rows = top.all.iter().take(MAX_ROWS).map(|usage| {
         let row = [
-            or_dash(&used.etcd_prefix),
-            output::one_line(&kubectl_name(&used.resource)),
-            or_dash(&used.namespace),
-            used.objects.to_string(),
-            output::size(used.bytes),
-            used.changes.to_string(),
-            output::size(used.changed_bytes),
-            or_dash(&used.writer),
+            or_dash(&usage.etcd_prefix),
+            output::one_line(&kubectl_name(&usage.resource)),
+            or_dash(&usage.namespace),
+            usage.objects.to_string(),
+            output::size(usage.bytes),
+            usage.changes.to_string(),
+            output::size(usage.changed_bytes),
+            or_dash(&usage.writer),
         ];
         row.into_iter().skip(skipped)
     });
@@ -91,20 +94,21 @@ fn table(top: &TopReport) -> String {
         "TOP WRITER",
     ];
     let mut text = output::table(header.into_iter().skip(skipped), rows);
-    let sum = |bytes: fn(&ResourceUsage) -> u64| output::size(top.all.iter().map(bytes).sum());
+    let sum =
+        |bytes: fn(&ResourceStorageUsage) -> u64| output::size(top.all.iter().map(bytes).sum());
     text += &format!(
         "Total object size: {}. Data written from {} to {}: {}\n",
-        sum(|used| used.bytes),
+        sum(|usage| usage.bytes),
         format_local(top.since),
         format_local(top.until),
-        sum(|used| used.changed_bytes)
+        sum(|usage| usage.changed_bytes)
     );
     text + &top.database.as_ref().map(database_text).unwrap_or_default()
 }
 
-fn database_text(fill: &DatabaseUsage) -> String {
-    let mut text = describe_usage(fill.bytes, fill.space.as_ref());
-    if let Some(growth) = &fill.growth {
+fn database_text(usage: &DatabaseUsage) -> String {
+    let mut text = describe_usage(usage.bytes, usage.space.as_ref());
+    if let Some(growth) = &usage.growth {
         let since = format_local(growth.since);
         text += &match growth.bytes_per_day {
             0 => format!(". The database has not grown since {since}"),
@@ -115,7 +119,7 @@ fn database_text(fill: &DatabaseUsage) -> String {
         };
     }
     text += ".\n";
-    if let Some(warning) = quota_warning(fill.bytes, fill.space.as_ref(), Timestamp::now()) {
+    if let Some(warning) = quota_warning(usage.bytes, usage.space.as_ref(), Timestamp::now()) {
         text += &format!("{warning}.\n");
     }
     text

@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat upgrade-check`, which finds blockers for the next upgrade.
 
-use super::print::warning_printer;
-use super::upgrade_text;
+use super::object_output::warning_printer;
+use super::upgrade_report;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::HistorySourceArgs;
 use queries::ClusterHistory;
@@ -49,11 +49,11 @@ pub(crate) struct Args {
     #[arg(short, long, value_enum, default_value = "text")]
     output: UpgradeFormat,
     #[command(flatten)]
-    place: HistorySourceArgs,
+    source: HistorySourceArgs,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let (history, _download) = args.place.open()?;
+    let (history, _download) = args.source.open()?;
     print(history.upgrade_check(args.to.to)?, args.output)
 }
 
@@ -67,13 +67,13 @@ pub(crate) fn check_local_backups(backup_path: &Path) -> anyhow::Result<UpgradeR
     Ok(check_upgrade(&history, None)?)
 }
 
-pub(super) fn print(answer: UpgradeReport, format: UpgradeFormat) -> anyhow::Result<u8> {
-    let code = exit_code::success_if(answer.is_unblocked());
+pub(super) fn print(report: UpgradeReport, format: UpgradeFormat) -> anyhow::Result<u8> {
+    let code = exit_code::success_if(report.is_unblocked());
     output::print(&match format {
-        UpgradeFormat::Text => upgrade_text::render_report(&answer),
-        UpgradeFormat::Json => output::json(&answer)?,
+        UpgradeFormat::Text => upgrade_report::render_report(&report),
+        UpgradeFormat::Json => output::json(&report)?,
         UpgradeFormat::Lines => {
-            serde_json::to_string(&ResultLine::UpgradeCheck(Box::new(answer)))? + "\n"
+            serde_json::to_string(&ResultLine::UpgradeCheck(Box::new(report)))? + "\n"
         }
     });
     Ok(code)

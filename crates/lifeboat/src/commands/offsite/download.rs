@@ -1,15 +1,15 @@
 //! Implements `etcd-lifeboat offsite fetch`.
 
-use super::destination::{DestinationArgs, FilterArgs};
+use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::backup_source::download;
 use crate::cli::verify_report;
 use crate::cli::{exit_code, output};
 use anyhow::Context;
 use disk::durable_file;
 use jiff::{Timestamp, Zoned};
-use offsite::encryption::Identities;
-use offsite::select::request::{BackupRequest, DownloadOptions};
-use policy::point_in_time::parse_time;
+use offsite::encryption::AgeIdentities;
+use offsite::select::resolve_and_download::{BackupSelectionCriteria, DownloadOptions};
+use policy::time_parser::parse_time;
 use repository::directory::Repository;
 use restore::LATEST;
 use std::path::{Path, PathBuf};
@@ -27,11 +27,11 @@ Examples:
       --node node-1 --not-after 2026-11-22T03:15:00Z")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: DestinationArgs,
+    dest: DestinationArgs,
     /// Name of the backup, or `latest`
     name: String,
     #[command(flatten)]
-    which: FilterArgs,
+    filter: FilterArgs,
     /// Ignore backups taken after this time. Accepts values such as 1h (one hour ago), "yesterday
     /// 22:00" or 2026-11-22T03:15:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, &Zoned::now()))]
@@ -49,12 +49,14 @@ pub(super) struct Args {
 }
 
 /// Holds a backup downloaded into a node's backup directory, where retention would soon remove it.
-fn hold_downloaded_backup(to: &Path, place: &Path) {
-    let name = place.file_name().and_then(|name| name.to_str());
-    let held = name.zip(Repository::open(to).ok()).and_then(|(name, all)| {
-        let others = all.entries().ok()?.len();
-        (others > 1 && all.hold(name).is_ok()).then_some(name)
-    });
+fn hold_downloaded_backup(to: &Path, path: &Path) {
+    let name = path.file_name().and_then(|name| name.to_str());
+    let held = name
+        .zip(Repository::open(to).ok())
+        .and_then(|(name, repository)| {
+            let others = repository.entries().ok()?.len();
+            (others > 1 && repository.hold(name).is_ok()).then_some(name)
+        });
     if let Some(name) = held {
         output::note(&format!(
             "placed a hold on the downloaded backup to exempt it from the retention policy. \
@@ -73,25 +75,25 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         created.with_context(|| format!("cannot create {}", args.to.display()))?;
     }
     output::require_directory(&args.to)?;
-    let identities = args.key.as_deref().map(Identities::read).transpose()?;
-    let store = args.place.open()?;
-    let wanted = BackupRequest {
-        node: args.which.node.as_deref(),
-        cluster: args.which.cluster,
+    let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
+    let store = args.dest.open()?;
+    let request = BackupSelectionCriteria {
+        node: args.filter.node.as_deref(),
+        cluster: args.filter.cluster,
         name: Some(&*args.name).filter(|name| *name != LATEST),
         not_after: args.not_after,
         not_above: None,
     };
-    let how = DownloadOptions {
+    let options = DownloadOptions {
         identities: identities.as_ref(),
         signer: args.signer.as_deref(),
         to: &args.to,
     };
-    let (place, report) = download(&wanted, &*store, &how)?;
+    let (path, report) = download(&request, &*store, &options)?;
     output::print(&verify_report::format_report(
-        &place.display().to_string(),
+        &path.display().to_string(),
         &report,
     ));
-    hold_downloaded_backup(&args.to, &place);
+    hold_downloaded_backup(&args.to, &path);
     Ok(exit_code::success_if(report.ok))
 }

@@ -3,7 +3,7 @@
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use offsite::format::OffsiteRetention;
-use offsite::lifecycle::generate_rules;
+use offsite::lifecycle_rules::generate_rules;
 use offsite::store::StoreUrl;
 
 /// Print bucket lifecycle rules that expire old backups without `prune`

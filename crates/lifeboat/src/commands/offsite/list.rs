@@ -1,14 +1,16 @@
 //! Implements `etcd-lifeboat offsite list`.
 
-use super::destination::{DestinationArgs, FilterArgs, format_utc};
+use super::destination_args::{DestinationArgs, FilterArgs, format_utc};
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::Timestamp;
 use offsite::catalog::backups::list_backups;
-use offsite::catalog::listing::{CheckedBackups, ClusterBackup, PreviousCluster, UncheckedReason};
+use offsite::catalog::restorability_report::{
+    ClusterBackup, PreviousCluster, RestorabilityReport, UnknownRestorabilityReason,
+};
 use offsite::download::backup::load_metadata;
-use offsite::encryption::Identities;
+use offsite::encryption::AgeIdentities;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -28,9 +30,9 @@ Examples:
   etcd-lifeboat offsite list s3://backups/etcd --node node-1 --output json")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: DestinationArgs,
+    dest: DestinationArgs,
     #[command(flatten)]
-    which: FilterArgs,
+    filter: FilterArgs,
     /// Private key file, used to show when previous clusters were created
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
@@ -40,8 +42,8 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    let store = args.place.open()?;
-    let copies = list_backups(&*store, &args.which.to_filter())?;
+    let store = args.dest.open()?;
+    let copies = list_backups(&*store, &args.filter.to_filter())?;
     if copies.is_empty() {
         output::note(&format!(
             "no matching backups found in {}. Check the URL. For a file:// destination, also \
@@ -49,13 +51,13 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             store.name()
         ));
     }
-    let listing = CheckedBackups::new(&*store, copies)?;
-    if listing.unchecked == Some(UncheckedReason::TooMany) {
+    let listing = RestorabilityReport::new(&*store, copies)?;
+    if listing.unchecked == Some(UnknownRestorabilityReason::TooMany) {
         output::note(
             "too many backups to check whether they are restorable; narrow the list with --node \
              or --cluster",
         );
-    } else if listing.unchecked == Some(UncheckedReason::Unknown) {
+    } else if listing.unchecked == Some(UnknownRestorabilityReason::Unknown) {
         output::note(
             "cannot determine whether backups with `-` in the LAST READ column are \
              restorable. Either your credentials lack read access, or the backups were \
@@ -63,7 +65,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
              verify` to check them",
         );
     }
-    let identities = args.key.as_deref().map(Identities::read).transpose()?;
+    let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
     let listed = listing.into_backups(|key| load_metadata(&*store, key, identities.as_ref()));
     output::print(&match args.output {
         Format::Json => output::json(&listed)?,
@@ -83,8 +85,8 @@ fn describe_previous_cluster(cluster: &PreviousCluster) -> String {
 
 /// Formats the LAST READ column from the oldest read time among the intact uploads.
 fn last_read(backup: &ClusterBackup, now: Timestamp) -> String {
-    let whole = || backup.copies.iter().filter(|copy| copy.whole == Some(true));
-    let oldest = whole().map(|copy| copy.read_at).min();
+    let intact = || backup.copies.iter().filter(|copy| copy.whole == Some(true));
+    let oldest = intact().map(|copy| copy.read_at).min();
     match oldest {
         None => "-".into(),
         Some(None) => "never".into(),
@@ -97,28 +99,28 @@ fn last_read(backup: &ClusterBackup, now: Timestamp) -> String {
 
 /// Formats the NOTE column. A note that applies to only some nodes names them.
 fn format_notes(backup: &ClusterBackup) -> String {
-    let lost = backup.copies.iter().filter_map(|copy| {
+    let broken = backup.copies.iter().filter_map(|copy| {
         let problem = copy.problem.as_ref()?;
         Some((copy.node.as_str(), format!("NOT RESTORABLE: {problem}")))
     });
-    let former = backup.copies.iter().filter_map(|copy| {
-        let former = copy.former_cluster.as_ref()?;
-        Some((copy.node.as_str(), describe_previous_cluster(former)))
+    let previous = backup.copies.iter().filter_map(|copy| {
+        let previous = copy.former_cluster.as_ref()?;
+        Some((copy.node.as_str(), describe_previous_cluster(previous)))
     });
-    let ahead = backup.copies.iter().filter_map(|copy| {
-        let arrived = format_utc(copy.arrived_at?);
-        let words = format!("uploaded at {arrived} (the node's clock was wrong)");
-        Some((copy.node.as_str(), words))
+    let skewed = backup.copies.iter().filter_map(|copy| {
+        let uploaded = format_utc(copy.arrived_at?);
+        let note = format!("uploaded at {uploaded} (the node's clock was wrong)");
+        Some((copy.node.as_str(), note))
     });
-    let mut by_words: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (node, words) in lost.chain(former).chain(ahead) {
-        by_words.entry(words).or_default().push(node);
+    let mut by_note: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (node, note) in broken.chain(previous).chain(skewed) {
+        by_note.entry(note).or_default().push(node);
     }
-    let notes = by_words.into_iter().map(|(words, nodes)| {
+    let notes = by_note.into_iter().map(|(note, nodes)| {
         if nodes.len() == backup.copies.len() {
-            words
+            note
         } else {
-            format!("{}: {words}", nodes.join(", "))
+            format!("{}: {note}", nodes.join(", "))
         }
     });
     notes.collect::<Vec<_>>().join("; ")

@@ -1,8 +1,8 @@
 //! Implements `etcd-lifeboat offsite`, with one module per subcommand.
 //!
-//! `upload` is `copy`, `download` is `fetch`, and `destination` defines the shared arguments.
+//! `upload` is `copy`, `download` is `fetch`, and `destination_args` defines the shared arguments.
 
-mod destination;
+mod destination_args;
 mod download;
 mod keygen;
 mod lifecycle;

@@ -1,13 +1,13 @@
 //! Implements `etcd-lifeboat offsite probe`.
 
-use super::destination::DestinationArgs;
+use super::destination_args::DestinationArgs;
 use crate::cli::{exit_code, output};
 use jiff::Timestamp;
-use offsite::bucket::credential_audit::WorstCaseDamage;
+use offsite::bucket::credential_audit::StolenCredentialImpact;
+use offsite::bucket::hardening_advice::protection;
 use offsite::bucket::probe::probe;
-use offsite::bucket::protection::protection;
 use offsite::store::StoreUrl;
-use text::instruction::format_numbered;
+use text::manual_steps::format_numbered;
 
 /// Test a destination and check whether stolen credentials can destroy backups
 ///
@@ -20,38 +20,41 @@ Examples:
   etcd-lifeboat offsite probe s3://backups/etcd")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: DestinationArgs,
+    dest: DestinationArgs,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    let store = args.place.open()?;
+    let store = args.dest.open()?;
     let probed = probe(&*store);
     let is_usable = probed.findings.iter().all(|finding| finding.is_usable);
     let rows = probed.findings.iter();
     let rows = rows.map(|finding| [finding.check.into(), output::one_line(&finding.result)]);
     output::print(&output::table(["CHECK", "RESULT"], rows));
-    if let Some(theft) = probed.theft {
-        let place = &args.place.place;
-        let who = match place {
+    if let Some(access) = probed.audit {
+        let url = &args.dest.place;
+        let attacker = match url {
             StoreUrl::Directory(_) => "An attacker on a node",
             StoreUrl::Bucket { .. } => "An attacker with these credentials",
         };
-        let mut lines = match theft.worst_case() {
-            WorstCaseDamage::None => vec![format!("{who} cannot overwrite or delete objects.")],
-            WorstCaseDamage::Hidden => vec![format!(
-                "{who} can delete or overwrite backups, but the bucket keeps their previous \
+        let mut lines = match access.worst_case() {
+            StolenCredentialImpact::None => {
+                vec![format!("{attacker} cannot overwrite or delete objects.")]
+            }
+            StolenCredentialImpact::Hidden => vec![format!(
+                "{attacker} can delete or overwrite backups, but the bucket keeps their previous \
                  versions. After an attack, recover those versions promptly, because the rules \
                  from `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
             )],
-            WorstCaseDamage::Destroyed => {
+            StolenCredentialImpact::Destroyed => {
                 let software = store.server_software();
-                let steps = protection(place, software.as_deref(), &theft, Timestamp::now());
-                let first = format!("{who} can destroy all backups in {place}. To prevent this:");
+                let steps = protection(url, software.as_deref(), &access, Timestamp::now());
+                let first =
+                    format!("{attacker} can destroy all backups in {url}. To prevent this:");
                 [vec![first], format_numbered(&steps)].concat()
             }
         };
-        if theft.worst_case() != WorstCaseDamage::Destroyed
-            && matches!(place, StoreUrl::Bucket { .. })
+        if access.worst_case() != StolenCredentialImpact::Destroyed
+            && matches!(url, StoreUrl::Bucket { .. })
         {
             lines.push(
                 "The probe does not test whether these credentials can change the bucket's \

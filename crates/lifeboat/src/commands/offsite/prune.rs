@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite prune`.
 
-use super::destination::{DestinationArgs, FilterArgs};
+use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use offsite::catalog::backups::{OffsiteBackup, list_backups};
@@ -22,9 +22,9 @@ Examples:
   etcd-lifeboat offsite prune s3://backups/etcd --forget --node node-9")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: DestinationArgs,
+    dest: DestinationArgs,
     #[command(flatten)]
-    which: FilterArgs,
+    filter: FilterArgs,
     /// Delete all expired backups, even if they are the node's most recent
     #[arg(long)]
     forget: bool,
@@ -34,21 +34,21 @@ pub(super) struct Args {
 }
 
 fn distinct_cluster_ids(copies: &[OffsiteBackup]) -> Vec<String> {
-    let ids = copies.iter().map(|copy| copy.key.holder.cluster);
+    let ids = copies.iter().map(|copy| copy.key.lineage.cluster);
     let ids: BTreeSet<_> = ids.collect();
     ids.into_iter().map(|id| format!("{id:x}")).collect()
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    if args.forget && args.which.node.is_none() && args.which.cluster.is_none() {
+    if args.forget && args.filter.node.is_none() && args.filter.cluster.is_none() {
         return Err(usage_error(
             "--forget requires --node or --cluster, because it can delete a node's last \
              remaining backups",
         ));
     }
-    let store = args.place.open()?;
-    if args.forget && args.which.cluster.is_none() {
-        let clusters = distinct_cluster_ids(&list_backups(&*store, &args.which.to_filter())?);
+    let store = args.dest.open()?;
+    if args.forget && args.filter.cluster.is_none() {
+        let clusters = distinct_cluster_ids(&list_backups(&*store, &args.filter.to_filter())?);
         if clusters.len() > 1 {
             return Err(usage_error(format!(
                 "more than one cluster at this destination has a node with this name: {}. \
@@ -57,7 +57,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             )));
         }
     }
-    let pruned = prune(&*store, &args.which.to_filter(), args.forget, args.dry_run)?;
+    let pruned = prune(&*store, &args.filter.to_filter(), args.forget, args.dry_run)?;
     let verb = if args.dry_run {
         "would delete"
     } else {

@@ -1,16 +1,16 @@
 //! Implements `etcd-lifeboat offsite copy`.
 
-use super::destination::{DestinationArgs, format_utc};
+use super::destination_args::{DestinationArgs, format_utc};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::{SignedDuration, Timestamp};
-use offsite::encryption::Recipients;
+use offsite::encryption::AgeRecipients;
 use offsite::format::OffsiteRetention;
 use offsite::store::{ObjectLockMode, Store, StoreSettings, StoreUrl};
-use offsite::upload::latest_backup::{NodeUploadReport, NodeUploader};
-use offsite::upload::logbook::log_upload;
+use offsite::upload::logbook_entry::log_upload;
+use offsite::upload::node_uploader::{NodeUploadReport, NodeUploader};
 use repository::directory::{DEFAULT_ROOT, parse_backup_time};
 use serde::Serialize;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ Examples:
   etcd-lifeboat offsite copy file:///mnt/nfs/etcd --recipients backup.pub --keep h=24,d=7")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: DestinationArgs,
+    dest: DestinationArgs,
     /// File containing the public keys to encrypt the backup with, one per line (see `keygen`)
     #[arg(long, value_name = "FILE")]
     recipients: Option<PathBuf>,
@@ -79,8 +79,8 @@ struct UploadResult {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    let recipients = match (&args.recipients, args.unencrypted, &args.place.place) {
-        (Some(file), _, _) => Some(Recipients::read(file)?),
+    let recipients = match (&args.recipients, args.unencrypted, &args.dest.place) {
+        (Some(file), _, _) => Some(AgeRecipients::read(file)?),
         (None, true, StoreUrl::Directory(_)) => None,
         (None, true, _) => {
             return Err(usage_error(
@@ -96,7 +96,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             ));
         }
     };
-    let store = args.place.open_with(StoreSettings {
+    let store = args.dest.open_with(StoreSettings {
         lock: args.lock,
         max_bytes_per_s: args.max_bandwidth.map(|mib| mib.saturating_mul(1 << 20)),
         ..StoreSettings::default()
@@ -117,14 +117,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::note(&format!("warning: {problem}"));
     }
     let NodeUploadReport {
-        copied,
+        outcome: copied,
         signer,
         warnings,
         ..
     } = copied?;
-    let lost = copied.health.problem(Timestamp::now());
-    let old = stale_backup_warning(&copied.copy.backup);
-    for warning in warnings.iter().chain(&lost).chain(&old) {
+    let damage = copied.health.problem(Timestamp::now());
+    let stale = stale_backup_warning(&copied.copy.backup);
+    for warning in warnings.iter().chain(&damage).chain(&stale) {
         output::note(&format!("warning: {warning}"));
     }
     let result = UploadResult {
@@ -173,7 +173,7 @@ fn stale_backup_warning(backup: &str) -> Option<String> {
 /// Uploads the last backups of previous clusters. Failures only warn: the main upload succeeded.
 fn upload_previous_clusters(node: &NodeUploader<'_>, store: &dyn Store) {
     let bar = TerminalProgress::new();
-    let former = node.upload_final_backups(store, &bar);
+    let previous = node.upload_final_backups(store, &bar);
     bar.finish();
     let warn = |problem: String| {
         output::note(&format!(
@@ -181,10 +181,10 @@ fn upload_previous_clusters(node: &NodeUploader<'_>, store: &dyn Store) {
              {problem}. The next `offsite copy` will retry"
         ));
     };
-    match former {
+    match previous {
         Err(error) => warn(error.to_string()),
-        Ok(former) => {
-            for (name, copied) in former {
+        Ok(previous) => {
+            for (name, copied) in previous {
                 match copied {
                     Ok(copied) if copied.copy.backup != name => output::note(&format!(
                         "warning: the last backup taken before etcd was reset or restored \

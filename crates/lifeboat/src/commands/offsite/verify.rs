@@ -1,12 +1,12 @@
 //! Implements `etcd-lifeboat offsite verify`.
 
-use super::destination::{DestinationArgs, FilterArgs};
+use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::{exit_code, output};
 use jiff::Timestamp;
-use offsite::decryption_marker;
+use offsite::decryption_test_record;
 use offsite::download::verify::{backups_to_verify, verify};
-use offsite::encryption::Identities;
+use offsite::encryption::AgeIdentities;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::escape::counted;
@@ -23,9 +23,9 @@ Examples:
   etcd-lifeboat offsite verify s3://backups/etcd --offsite-key backup.key --all --node node-1")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: DestinationArgs,
+    dest: DestinationArgs,
     #[command(flatten)]
-    which: FilterArgs,
+    filter: FilterArgs,
     /// Private key file for decrypting the backups
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
@@ -39,15 +39,15 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    let identities = args.key.as_deref().map(Identities::read).transpose()?;
-    let store = args.place.open()?;
-    let (copies, expired) = backups_to_verify(&*store, &args.which.to_filter(), args.all)?;
+    let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
+    let store = args.dest.open()?;
+    let (copies, expired) = backups_to_verify(&*store, &args.filter.to_filter(), args.all)?;
     if copies.is_empty() {
         output::error(&format!("no matching backups found in {}", store.name()));
         return Ok(exit_code::FAILURE);
     }
     let mut decrypted = BTreeSet::new();
-    let mut are_whole = true;
+    let mut all_intact = true;
     let bar = TerminalProgress::new();
     let rows: Vec<_> = copies
         .into_iter()
@@ -57,7 +57,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             let result = match read {
                 Ok(read) => {
                     if copy.key.encrypted {
-                        decrypted.insert(copy.key.holder.cluster);
+                        decrypted.insert(copy.key.lineage.cluster);
                     }
                     format!(
                         "intact: {}, {}",
@@ -66,11 +66,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
                     )
                 }
                 Err(error) => {
-                    are_whole = false;
+                    all_intact = false;
                     format!("FAILED: {error}")
                 }
             };
-            [copy.backup, copy.key.holder.node, result].map(|text| output::one_line(&text))
+            [copy.backup, copy.key.lineage.node, result].map(|text| output::one_line(&text))
         })
         .collect();
     bar.finish();
@@ -83,15 +83,15 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&output::table(["NAME", "NODE", "RESULT"], rows));
     for cluster in decrypted {
         if let Some(newest) =
-            decryption_marker::newest_if_undecryptable(&*store, cluster, identities.as_ref())
+            decryption_test_record::newest_if_undecryptable(&*store, cluster, identities.as_ref())
         {
             output::note(&format!(
                 "the private key was not marked as verified because it cannot decrypt the \
                  cluster's most recent off-site backup ({} from node {})",
-                newest.backup, newest.key.holder.node
+                newest.backup, newest.key.lineage.node
             ));
         } else if let Err(error) =
-            decryption_marker::write_marker(&*store, cluster, Timestamp::now())
+            decryption_test_record::write_marker(&*store, cluster, Timestamp::now())
         {
             output::note(&format!(
                 "the private key is valid, but this result could not be recorded at the \
@@ -100,5 +100,5 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             ));
         }
     }
-    Ok(exit_code::success_if(are_whole))
+    Ok(exit_code::success_if(all_intact))
 }

@@ -1,6 +1,6 @@
 //! Defines the flags of `kubectl lifeboat restore`.
 
-use crate::commands::objects::in_cluster::NodeSelectionArgs;
+use crate::commands::objects::kubectl_plugin::NodeSelectionArgs;
 use crate::commands::objects::selector_args::ObjectSelectorArgs;
 use queries::BEFORE_DELETION;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ Exit codes: 0 success, 1 failure or some objects not restored, 2 usage error.",
 )]
 pub(crate) struct Args {
     #[command(flatten)]
-    pub(super) which: ObjectSelectorArgs,
+    pub(super) objects: ObjectSelectorArgs,
     /// Point in time to restore to. Accepts values such as 1h (one hour ago), "yesterday 22:00" or
     /// 2026-12-20T22:00:00Z [default: just before the deletion]
     #[arg(long, value_name = "WHEN", default_value = BEFORE_DELETION, hide_default_value = true)]

@@ -23,56 +23,57 @@ pub(super) struct FetchedObjects {
 
 impl FetchedObjects {
     /// Merges responses. If an object appears in several, the first wins.
-    pub(super) fn merge(answers: Vec<FetchedObjects>) -> Self {
-        let mut joined = FetchedObjects::default();
-        let mut known = BTreeSet::new();
-        for answer in answers {
-            joined.at = joined.at.max(answer.at);
-            joined.warning = joined.warning.or(answer.warning);
-            joined.problems.extend(answer.problems);
-            let objects = answer.objects.into_iter();
-            let new = objects.filter(|object| known.insert(ObjectId::from_object(object)));
-            joined.objects.extend(new);
+    pub(super) fn merge(responses: Vec<FetchedObjects>) -> Self {
+        let mut merged = FetchedObjects::default();
+        let mut seen = BTreeSet::new();
+        for response in responses {
+            merged.at = merged.at.max(response.at);
+            merged.warning = merged.warning.or(response.warning);
+            merged.problems.extend(response.problems);
+            let objects = response.objects.into_iter();
+            let new = objects.filter(|object| seen.insert(ObjectId::from_object(object)));
+            merged.objects.extend(new);
         }
-        joined
+        merged
     }
 
     pub(super) fn from_lines(lines: Vec<ResultLine>) -> Self {
-        let mut past = FetchedObjects::default();
+        let mut fetched = FetchedObjects::default();
         for line in lines {
             match line {
                 ResultLine::AsOf {
                     at,
                     revision,
-                    life,
+                    incarnation,
                     unrecorded,
                     ..
                 } => {
-                    past.warning = unrecorded.as_deref().map(earlier_state_warning);
-                    past.at = at;
-                    past.revision = Some(revision).filter(|_| life.is_none());
+                    fetched.warning = unrecorded.as_deref().map(earlier_state_warning);
+                    fetched.at = at;
+                    fetched.revision = Some(revision).filter(|_| incarnation.is_none());
                 }
                 ResultLine::Object {
                     object, unknown, ..
                 } => {
                     if !unknown.is_empty() {
                         let id = ObjectId::from_object(&object);
-                        past.problems.push(format!(
+                        fetched.problems.push(format!(
                             "{id} has fields that this version of etcd-lifeboat does not \
                              recognize; they will not be restored"
                         ));
                     }
-                    past.objects.push(object);
+                    fetched.objects.push(object);
                 }
                 ResultLine::Unreadable { name, reason } => {
                     let name = display_name(&name);
-                    past.problems
+                    fetched
+                        .problems
                         .push(format!("cannot restore {name}: {reason}"));
                 }
                 ResultLine::Unsure { names, count } => {
-                    past.problems.push(unknown_state_message(&names, count))
+                    fetched.problems.push(unknown_state_message(&names, count))
                 }
-                ResultLine::Incomplete { of } => past.problems.push(incomplete_message(&of)),
+                ResultLine::Incomplete { of } => fetched.problems.push(incomplete_message(&of)),
                 ResultLine::Event(_)
                 | ResultLine::Gap { .. }
                 | ResultLine::Reach { .. }
@@ -80,6 +81,6 @@ impl FetchedObjects {
                 | ResultLine::UpgradeCheck(_) => {}
             }
         }
-        past
+        fetched
     }
 }

@@ -1,33 +1,33 @@
 //! Implements `kubectl lifeboat restore` and its `--undo`, using the user's own permissions.
 //!
-//! `selection` turns the arguments into queries, `node_history` and `fetched_objects` fetch the objects from the
-//! backup servers, and `render` and `changes` print the plan.
+//! `selection` turns the arguments into queries, `server_history` and `fetched_objects` fetch the objects from the
+//! backup servers, and `plan_output` and `field_diff` print the plan.
 
 mod args;
-mod changes;
 mod fetched_objects;
-mod node_history;
-mod render;
+mod field_diff;
+mod plan_output;
 mod selection;
+mod server_history;
 
-use crate::cli::runtime::runtime;
+use crate::cli::async_runtime::runtime;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::PointInTimeArgs;
 pub(crate) use args::Args;
 use args::OverwriteMode;
 use fetched_objects::FetchedObjects;
-use node_history::NodeHistory;
-use object_restore::cluster::{self, DynamicClient, PlanOptions, ValidatedRestorePlan};
+use object_restore::cluster::{self, DynamicClient, RestorePlanRequest, ValidatedRestorePlan};
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, gitops_warnings};
+use plan_output::{print_event, qualified_name};
 use queries::remote::command;
 use queries::{BEFORE_DELETION, GetQuery};
-use render::{print_event, qualified_name};
 use selection::{
     is_partial_selection, missing_names, named_volumes, selected_namespace, split_by_name,
     with_dependencies,
 };
+use server_history::ServerHistory;
 use std::path::Path;
-use text::causes::with_causes;
+use text::error_chain::with_causes;
 
 const NOT_APPLIED: &str = "No changes were made. Run again with --yes to apply this plan.";
 
@@ -36,7 +36,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let (config, client) = args.nodes.cluster.config_and_client().await?;
         let address = config.cluster_url.to_string();
         let api = &mut DynamicClient::new(client.clone());
-        let history = &NodeHistory {
+        let history = &ServerHistory {
             servers: args.nodes.servers(&client),
         };
         match &args.undo {
@@ -48,89 +48,89 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 
 async fn read_past_objects(
     args: &Args,
-    history: &NodeHistory,
+    history: &ServerHistory,
     namespace: &str,
 ) -> anyhow::Result<FetchedObjects> {
-    let when = PointInTimeArgs {
+    let point = PointInTimeArgs {
         at: args.at_revision.is_none().then(|| args.at.clone()),
         at_revision: args.at_revision,
     };
     // Each object has its own deletion time.
-    let questions = if when.at.as_deref() == Some(BEFORE_DELETION) {
-        split_by_name(&args.which)
+    let selectors = if point.at.as_deref() == Some(BEFORE_DELETION) {
+        split_by_name(&args.objects)
     } else {
-        vec![args.which.clone()]
+        vec![args.objects.clone()]
     };
-    let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
-    for which in &questions {
+    let (mut responses, mut errors) = (Vec::new(), Vec::new());
+    for selector in &selectors {
         let command = command::get(&GetQuery {
-            objects: with_dependencies(which)?.to_selector(namespace),
-            at: when.point_in_time()?,
+            objects: with_dependencies(selector)?.to_selector(namespace),
+            at: point.point_in_time()?,
         });
         match history.servers.ask(&command).await {
             Ok(lines) => {
-                let mut answer = FetchedObjects::from_lines(lines);
+                let mut response = FetchedObjects::from_lines(lines);
                 // Read the claims as of this response, because they may have been deleted later.
-                if is_partial_selection(which) {
+                if is_partial_selection(selector) {
                     cluster::add_custom_resource_data(
                         history,
-                        &mut answer.objects,
-                        answer.revision,
-                        answer.at,
+                        &mut response.objects,
+                        response.revision,
+                        response.at,
                     )
                     .await?;
                 }
-                answers.push(answer);
+                responses.push(response);
             }
-            Err(problem) if questions.len() > 1 => unanswered.push(problem.to_string()),
+            Err(problem) if selectors.len() > 1 => errors.push(problem.to_string()),
             Err(problem) => return Err(problem.into()),
         }
     }
-    let mut past = FetchedObjects::merge(answers);
+    let mut past = FetchedObjects::merge(responses);
     // The API server also stores internal entries that are not named objects.
     past.objects
         .retain(|object| !ObjectId::from_object(object).name.is_empty());
-    past.problems.extend(unanswered);
+    past.problems.extend(errors);
     Ok(past)
 }
 
 async fn restore(
     args: &Args,
     api: &mut DynamicClient,
-    history: &NodeHistory,
+    history: &ServerHistory,
     address: &str,
     namespace: &str,
 ) -> anyhow::Result<u8> {
-    let here = with_dependencies(&args.which)?.namespace;
-    let here = here.unwrap_or_else(|| namespace.into());
-    if !is_partial_selection(&args.which) {
+    let target_namespace = with_dependencies(&args.objects)?.namespace;
+    let target_namespace = target_namespace.unwrap_or_else(|| namespace.into());
+    if !is_partial_selection(&args.objects) {
         // The query can take minutes, and a deleted namespace's volumes would be gone by then.
-        cluster::retain_namespace_volumes(api, &here, args.yes, &print_event).await?;
+        cluster::retain_namespace_volumes(api, &target_namespace, args.yes, &print_event).await?;
     }
     let mut past = match read_past_objects(args, history, namespace).await {
         // A mistyped namespace has no history.
-        Err(problem) if !cluster::has_namespace(api, &here).await => anyhow::bail!(
-            "{}\nNamespace {here} does not currently exist. Check the spelling.",
+        Err(problem) if !cluster::has_namespace(api, &target_namespace).await => anyhow::bail!(
+            "{}\nNamespace {target_namespace} does not currently exist. Check the spelling.",
             output::with_causes(&problem)
         ),
         read => read?,
     };
-    let missing = missing_names(&args.which, &past.objects);
+    let missing = missing_names(&args.objects, &past.objects);
     if !missing.is_empty() && past.problems.is_empty() {
         let missing = missing.join(", ");
         past.problems
             .push(format!("{missing} did not exist at the requested time"));
     }
-    let wishes = ObjectRestoreOptions {
+    let restore_options = ObjectRestoreOptions {
         overwrite: args.overwrite.is_some(),
-        whole: args.overwrite == Some(OverwriteMode::All),
+        overwrite_all: args.overwrite == Some(OverwriteMode::All),
         include: args.include.clone(),
         with_status: args.with_status,
-        volumes: named_volumes(&args.which),
+        volumes: named_volumes(&args.objects),
     };
-    let whole_namespace = selected_namespace(&args.which);
-    let options = PlanOptions {
-        wishes,
+    let whole_namespace = selected_namespace(&args.objects);
+    let options = RestorePlanRequest {
+        restore: restore_options,
         at: past.at,
         namespace: whole_namespace.as_deref(),
         retain_volumes: args.yes,
@@ -148,12 +148,12 @@ async fn restore(
     past.problems.extend(forbidden);
     if let Some(originals) = originals {
         let manifests = cluster::export_manifests(originals, &plan, &print_event);
-        output::print(&render::manifests_yaml(&manifests)?);
+        output::print(&plan_output::manifests_yaml(&manifests)?);
     } else {
         output::print(&format!("{}\n", args.nodes.cluster.describe_target().await));
         let by_revision = args.at_revision.is_some();
-        output::print(&render::restore_plan(&plan, past.at, by_revision));
-        let changes: String = changes.iter().map(changes::diff).collect();
+        output::print(&plan_output::restore_plan(&plan, past.at, by_revision));
+        let changes: String = changes.iter().map(field_diff::diff).collect();
         output::print(&changes);
     }
     if unvalidated > 0 {
@@ -173,7 +173,7 @@ async fn restore(
     if let Some(emptied) = emptied {
         output::note(&emptied.to_string());
     }
-    if args.overwrite.is_some() && !is_partial_selection(&args.which) {
+    if args.overwrite.is_some() && !is_partial_selection(&args.objects) {
         output::note("objects created after the recovery point will not be deleted");
     }
     let applications = cluster::argo_applications(api, &print_event).await;
@@ -185,10 +185,10 @@ async fn restore(
             managed.advice
         ));
     }
-    let is_empty = |action: &ObjectAction| matches!(action, ObjectAction::LeaveOut(_));
-    if plan.items.iter().all(|item| is_empty(&item.action)) {
-        let is_for_a_person = plan.items.iter().any(|item| !item.notes.is_empty());
-        output::note(if is_for_a_person {
+    let is_skipped = |action: &ObjectAction| matches!(action, ObjectAction::Skip(_));
+    if plan.items.iter().all(|item| is_skipped(&item.action)) {
+        let has_notes = plan.items.iter().any(|item| !item.notes.is_empty());
+        output::note(if has_notes {
             "nothing to restore automatically; see the notes for manual steps"
         } else {
             "nothing to restore"
@@ -217,13 +217,13 @@ async fn restore(
     if let Some(warning) = cluster::check_etcd_capacity(history, &plan).await {
         output::note(&warning.to_string());
     }
-    output::note(&render::summary(&plan));
+    output::note(&plan_output::summary(&plan));
     if !args.yes {
         output::note(NOT_APPLIED);
         return Ok(exit_code::SUCCESS);
     }
     let outcome = cluster::apply(api, &plan, address, &print_event).await;
-    render::print_outcome(&outcome);
+    plan_output::print_outcome(&outcome);
     if outcome.has_undo_file && outcome.created + outcome.changed > 0 {
         output::note("To undo this restore, run: kubectl lifeboat restore --undo");
     }
@@ -235,13 +235,13 @@ async fn restore(
 async fn undo(
     args: &Args,
     api: &mut DynamicClient,
-    history: &NodeHistory,
+    history: &ServerHistory,
     address: &str,
     file: Option<&Path>,
 ) -> anyhow::Result<u8> {
     let plan = cluster::plan_undo(api, history, file, address, &print_event).await?;
     output::print(&format!("{}\n", args.nodes.cluster.describe_target().await));
-    output::print(&render::undo_plan(&plan));
+    output::print(&plan_output::undo_plan(&plan));
     match (plan.delete.len(), plan.revert_count()) {
         (0, 0) => output::note("nothing to undo"),
         (deletes, reverts) => output::note(&format!("{deletes} to delete, {reverts} to revert")),

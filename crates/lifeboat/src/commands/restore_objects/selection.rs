@@ -1,17 +1,17 @@
 //! Converts the user's selection of objects into queries for the backup servers.
 
 use crate::commands::objects::selector_args::ObjectSelectorArgs;
-use kubernetes_objects::selection::{ALL, ResourceArg, VOLUMES, parse_resource_args};
+use kubernetes_objects::object_selection::{ALL, ResourceArg, VOLUMES, parse_resource_args};
 use serde_json::Value;
 
 const NAMESPACES: [&str; 3] = ["namespace", "namespaces", "ns"];
 
 /// Expands a selection: a namespace includes its contents, and claims need their volumes.
-pub(super) fn with_dependencies(which: &ObjectSelectorArgs) -> anyhow::Result<ObjectSelectorArgs> {
-    let all = parse_resource_args(&which.what).map_err(anyhow::Error::msg)?;
-    let is_namespace = |one: &&ResourceArg| NAMESPACES.contains(&one.kind.to_lowercase().as_str());
+pub(super) fn with_dependencies(args: &ObjectSelectorArgs) -> anyhow::Result<ObjectSelectorArgs> {
+    let all = parse_resource_args(&args.what).map_err(anyhow::Error::msg)?;
+    let is_namespace = |arg: &&ResourceArg| NAMESPACES.contains(&arg.kind.to_lowercase().as_str());
     let namespaces = all.iter().filter(is_namespace);
-    let namespaces: Vec<_> = namespaces.filter_map(|one| one.name.clone()).collect();
+    let namespaces: Vec<_> = namespaces.filter_map(|arg| arg.name.clone()).collect();
     anyhow::ensure!(
         namespaces.len() < 2 && (namespaces.is_empty() || all.len() == 1),
         "cannot restore a namespace together with other namespaces or objects; run a \
@@ -22,74 +22,74 @@ pub(super) fn with_dependencies(which: &ObjectSelectorArgs) -> anyhow::Result<Ob
             all_namespaces: false,
             what: vec![format!("namespace/{name}"), ALL.into(), VOLUMES.into()],
             namespace: Some(name),
-            ..which.clone()
+            ..args.clone()
         });
     }
-    let (names, mut kinds): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.name.is_some());
-    let names = names.into_iter().filter_map(|one| {
-        let name = one.name?;
-        Some(format!("{}/{name}", one.kind))
+    let (names, mut kinds): (Vec<_>, Vec<_>) = all.into_iter().partition(|arg| arg.name.is_some());
+    let names = names.into_iter().filter_map(|arg| {
+        let name = arg.name?;
+        Some(format!("{}/{name}", arg.kind))
     });
-    let mut what: Vec<_> = names.collect();
-    if what.is_empty() {
-        kinds.retain(|one| one.kind != VOLUMES);
-        let kinds = kinds.into_iter().map(|one| one.kind);
+    let mut resources: Vec<_> = names.collect();
+    if resources.is_empty() {
+        kinds.retain(|arg| arg.kind != VOLUMES);
+        let kinds = kinds.into_iter().map(|arg| arg.kind);
         let kinds: Vec<_> = kinds.chain([VOLUMES.into()]).collect();
-        what.push(kinds.join(","));
+        resources.push(kinds.join(","));
     } else {
-        what.push(VOLUMES.into());
+        resources.push(VOLUMES.into());
     }
     Ok(ObjectSelectorArgs {
-        what,
-        ..which.clone()
+        what: resources,
+        ..args.clone()
     })
 }
 
-pub(super) fn selected_namespace(which: &ObjectSelectorArgs) -> Option<String> {
-    let mut all = parse_resource_args(&which.what).ok()?.into_iter();
-    let namespace = all.find(|one| NAMESPACES.contains(&one.kind.to_lowercase().as_str()));
+pub(super) fn selected_namespace(args: &ObjectSelectorArgs) -> Option<String> {
+    let mut all = parse_resource_args(&args.what).ok()?.into_iter();
+    let namespace = all.find(|arg| NAMESPACES.contains(&arg.kind.to_lowercase().as_str()));
     namespace?.name
 }
 
 /// Returns whether the selection names kinds or objects rather than a whole namespace.
-pub(super) fn is_partial_selection(which: &ObjectSelectorArgs) -> bool {
-    let all = parse_resource_args(&which.what).unwrap_or_default();
-    let is_wide = |one: &ResourceArg| one.kind == ALL || NAMESPACES.contains(&one.kind.as_str());
+pub(super) fn is_partial_selection(args: &ObjectSelectorArgs) -> bool {
+    let all = parse_resource_args(&args.what).unwrap_or_default();
+    let is_wide = |arg: &ResourceArg| arg.kind == ALL || NAMESPACES.contains(&arg.kind.as_str());
     !all.iter().any(is_wide)
 }
 
-pub(super) fn named_volumes(which: &ObjectSelectorArgs) -> Vec<String> {
+pub(super) fn named_volumes(args: &ObjectSelectorArgs) -> Vec<String> {
     const KINDS: [&str; 3] = ["pv", "persistentvolume", "persistentvolumes"];
-    let all = parse_resource_args(&which.what)
+    let all = parse_resource_args(&args.what)
         .unwrap_or_default()
         .into_iter();
-    let volumes = all.filter(|one| KINDS.contains(&one.kind.to_lowercase().as_str()));
-    volumes.filter_map(|one| one.name).collect()
+    let volumes = all.filter(|arg| KINDS.contains(&arg.kind.to_lowercase().as_str()));
+    volumes.filter_map(|arg| arg.name).collect()
 }
 
 /// Splits a selection of several named objects into one query per object.
-pub(super) fn split_by_name(which: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs> {
-    let all = parse_resource_args(&which.what).unwrap_or_default();
-    if all.len() < 2 || all.iter().any(|one| one.name.is_none()) {
-        return vec![which.clone()];
+pub(super) fn split_by_name(args: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs> {
+    let all = parse_resource_args(&args.what).unwrap_or_default();
+    if all.len() < 2 || all.iter().any(|arg| arg.name.is_none()) {
+        return vec![args.clone()];
     }
-    let questions = all.into_iter().map(|one| ObjectSelectorArgs {
-        what: vec![format!("{}/{}", one.kind, one.name.unwrap_or_default())],
-        ..which.clone()
+    let selectors = all.into_iter().map(|arg| ObjectSelectorArgs {
+        what: vec![format!("{}/{}", arg.kind, arg.name.unwrap_or_default())],
+        ..args.clone()
     });
-    questions.collect()
+    selectors.collect()
 }
 
-pub(super) fn missing_names(which: &ObjectSelectorArgs, past: &[Value]) -> Vec<String> {
-    let all = parse_resource_args(&which.what)
+pub(super) fn missing_names(args: &ObjectSelectorArgs, past: &[Value]) -> Vec<String> {
+    let all = parse_resource_args(&args.what)
         .unwrap_or_default()
         .into_iter();
-    let missing = all.filter_map(|one| {
-        let name = one.name?;
-        let is_there = past
+    let missing = all.filter_map(|arg| {
+        let name = arg.name?;
+        let exists = past
             .iter()
             .any(|object| object.pointer("/metadata/name") == Some(&Value::from(name.as_str())));
-        (!is_there).then(|| format!("{}/{name}", one.kind))
+        (!exists).then(|| format!("{}/{name}", arg.kind))
     });
     missing.collect()
 }
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn which(what: &[&str]) -> ObjectSelectorArgs {
+    fn which(resources: &[&str]) -> ObjectSelectorArgs {
         ObjectSelectorArgs {
-            what: what.iter().map(|one| (*one).to_string()).collect(),
+            what: resources.iter().map(|arg| (*arg).to_string()).collect(),
             namespace: Some("shop".into()),
             all_namespaces: false,
             selector: None,
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn names_are_equivalent_with_and_without_slash() {
-        for (what, wider) in [
+        for (resources, wider) in [
             (&["all"][..], &["all,persistentvolumes"][..]),
             (&["pvc"], &["pvc,persistentvolumes"]),
             (&["pvc", "data"], &["pvc/data", "persistentvolumes"]),
@@ -121,13 +121,13 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                with_dependencies(&which(what)).unwrap().what,
+                with_dependencies(&which(resources)).unwrap().what,
                 wider,
-                "{what:?}"
+                "{resources:?}"
             );
         }
-        for what in [&["namespace", "new"][..], &["ns/new"]] {
-            let wider = with_dependencies(&which(what)).unwrap();
+        for resources in [&["namespace", "new"][..], &["ns/new"]] {
+            let wider = with_dependencies(&which(resources)).unwrap();
             assert_eq!(wider.what, ["namespace/new", "all", "persistentvolumes"]);
             assert_eq!(wider.namespace.as_deref(), Some("new"));
         }

@@ -1,7 +1,7 @@
 //! Defines the flags shared by `etcd-lifeboat space` and `kubectl lifeboat space`.
 
 #[cfg(feature = "kubernetes")]
-use etcd_space::plan::{DeletableResource, DeletionRefusal, check_deletable};
+use etcd_space::plan::{BulkDeleteRefusal, DeletableResource, check_deletable};
 use std::time::Duration;
 
 #[derive(Debug, Clone, clap::Args)]
@@ -45,7 +45,7 @@ pub(super) struct SpaceFlags {
 
 #[cfg(feature = "kubernetes")]
 impl SpaceFlags {
-    pub(super) fn deletions(&self) -> Result<Vec<DeletableResource>, DeletionRefusal> {
+    pub(super) fn deletions(&self) -> Result<Vec<DeletableResource>, BulkDeleteRefusal> {
         let mut all = Vec::new();
         for kind in &self.delete {
             let deletion = check_deletable(kind)?;

@@ -1,15 +1,15 @@
 //! Implements `space`, which reports etcd's space usage and recovers from a NOSPACE alarm.
 //!
 //! - `on_node`: `etcd-lifeboat space`.
-//! - `in_cluster`: `kubectl lifeboat space`, which runs that command in a backup server pod.
+//! - `kubectl_plugin`: `kubectl lifeboat space`, which runs that command in a backup server pod.
 //! - `flags`, `report`: their shared flags and output.
-//! - `deletion`: the prompt and progress of `--delete`.
+//! - `object_deletion`: the prompt and progress of `--delete`.
 
-#[cfg(feature = "kubernetes")]
-mod deletion;
 mod flags;
 #[cfg(feature = "kubernetes")]
-pub(crate) mod in_cluster;
+pub(crate) mod kubectl_plugin;
+#[cfg(feature = "kubernetes")]
+mod object_deletion;
 mod on_node;
 mod report;
 

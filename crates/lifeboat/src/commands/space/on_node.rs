@@ -1,14 +1,14 @@
 //! Implements `etcd-lifeboat space`.
 
-#[cfg(feature = "kubernetes")]
-use super::deletion::{confirm_and_delete, print_restore_hint};
 use super::flags::SpaceFlags;
+#[cfg(feature = "kubernetes")]
+use super::object_deletion::{confirm_and_delete, print_restore_hint};
 use super::report::{SpaceReport, overview};
+use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::prompt::Confirmation;
-use crate::cli::runtime::runtime;
 use crate::commands::cluster_restore::terminal::TerminalConsole;
 use crate::commands::objects::selector_args::EtcdPrefixArgs;
 use crate::commands::objects::top;
@@ -16,18 +16,18 @@ use etcd_space::SpaceError;
 #[cfg(feature = "kubernetes")]
 use etcd_space::inspect_when_running;
 use etcd_space::plan::{
-    ClusterSpace, LiveDataSize, ReclaimLimits, ReclaimProgress, ReclaimRefusal,
+    ClusterSpaceUsage, DefragSafetyLimits, LiveDataSize, ReclaimProgress, ReclaimRefusal,
 };
 use etcd_space::{
-    ReclaimOptions, SpaceTarget, back_up_before_deletion, inspect_cluster, newest_cluster_backup,
-    reclaim_space,
+    LocalEtcdSettings, ReclaimOptions, back_up_before_deletion, inspect_cluster,
+    newest_cluster_backup, reclaim_space,
 };
 #[cfg(feature = "kubernetes")]
-use etcd_space::{delete_objects::DeletionCandidates, local_api_server};
+use etcd_space::{delete_objects::DeletionCandidates, local_api_client};
 #[cfg(feature = "kubernetes")]
 use host::host_root::HostRoot;
 use policy::metadata::{ON_DEMAND, Trigger};
-use queries::result_line::TopReport;
+use queries::result_line::StorageUsageReport;
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;
@@ -57,7 +57,7 @@ Examples:
 Exit codes: 0 etcd accepts writes, 1 space must be freed or a step failed, 2 usage error.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    how: SpaceFlags,
+    flags: SpaceFlags,
     /// Kubeconfig with permission to delete the objects [default: this node's admin credentials and
     /// its own API server]
     #[cfg(feature = "kubernetes")]
@@ -77,57 +77,57 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let how = &args.how;
+    let flags = &args.flags;
     args.node.check().map_err(usage_error)?;
-    let place = SpaceTarget {
+    let target = LocalEtcdSettings {
         platform: args.node.platform()?,
         run: args.node.run_settings(ON_DEMAND, Trigger::Command)?.main,
         backup_path: args.backup_path.clone(),
-        quota_bytes: how.quota,
+        quota_bytes: flags.quota,
     };
-    let limits = ReclaimLimits {
-        max_pause_s: how.max_pause,
-        disks_have_room: how.disks_have_room,
+    let limits = DefragSafetyLimits {
+        max_pause_s: flags.max_pause,
+        disks_have_room: flags.disks_have_room,
     };
     // Dropping the runtime would wait for any thread that is blocked on a hung disk.
     let runtime = ManuallyDrop::new(runtime()?);
     let terminal = |is_given| TerminalConsole {
-        consent: Confirmation { is_given },
+        confirmation: Confirmation { is_given },
         print: match args.output {
             Format::Json => |text| output::note(text.trim_end()),
             Format::Table => output::print,
         },
     };
     if args.only_back_up {
-        runtime.block_on(back_up_before_deletion(&place, &terminal(true)))?;
+        runtime.block_on(back_up_before_deletion(&target, &terminal(true)))?;
         return Ok(exit_code::SUCCESS);
     }
-    let is_confirmed = how.yes;
+    let is_confirmed = flags.yes;
     #[cfg(feature = "kubernetes")]
-    let floods = runtime.block_on(delete_requested_objects(
+    let deleted = runtime.block_on(delete_requested_objects(
         &args,
-        &place,
+        &target,
         limits,
-        &terminal(how.yes),
+        &terminal(flags.yes),
     ))?;
     // Confirming a deletion also confirms the remaining steps; the user expects no second prompt.
     #[cfg(feature = "kubernetes")]
-    let is_confirmed = is_confirmed || !floods.is_empty();
-    let facts = if how.free {
+    let is_confirmed = is_confirmed || !deleted.is_empty();
+    let space = if flags.free {
         let options = ReclaimOptions {
             limits,
-            without_backup: how.without_backup,
-            watch_for: how.watch_for,
+            without_backup: flags.without_backup,
+            watch_for: flags.watch_for,
         };
-        match runtime.block_on(reclaim_space(&place, options, &terminal(is_confirmed))) {
-            Ok(facts) => facts,
+        match runtime.block_on(reclaim_space(&target, options, &terminal(is_confirmed))) {
+            Ok(space) => space,
             Err(error) => {
                 if is_caused_by_live_data(&error)
                     && let Format::Table = args.output
-                    && let Ok(facts) = runtime.block_on(inspect_cluster(&place))
+                    && let Ok(space) = runtime.block_on(inspect_cluster(&target))
                 {
                     output::note(
-                        &build_report(&place, facts, &ReclaimProgress::default(), limits)
+                        &build_report(&target, space, &ReclaimProgress::default(), limits)
                             .render(FREE_COMMAND),
                     );
                 }
@@ -135,52 +135,53 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             }
         }
     } else {
-        runtime.block_on(inspect_cluster(&place))?
+        runtime.block_on(inspect_cluster(&target))?
     };
     if let Format::Table = args.output {
         // Print the overview first, because reading a large backup is slow.
-        output::print(&overview(&facts, &place.run.connection.endpoint));
+        output::print(&overview(&space, &target.run.connection.endpoint));
     }
-    let mut done = ReclaimProgress::default();
-    if how.free {
+    let mut progress = ReclaimProgress::default();
+    if flags.free {
         // Repeating the command would not help a member that is still nearly full.
-        let below_limit = facts
+        let below_limit = space
             .responding_members()
             .filter(|(_, serving)| !serving.is_full());
-        done.defragmented = below_limit.map(|(member, _)| member.id).collect();
+        progress.defragmented = below_limit.map(|(member, _)| member.id).collect();
     }
-    let report = build_report(&place, facts, &done, limits);
+    let report = build_report(&target, space, &progress, limits);
     output::print(&match args.output {
         Format::Json => output::json(&report)?,
         Format::Table => report.render(FREE_COMMAND),
     });
     #[cfg(feature = "kubernetes")]
-    print_restore_hint(&floods);
+    print_restore_hint(&deleted);
     Ok(report.exit_code())
 }
 
 #[cfg(feature = "kubernetes")]
 async fn delete_requested_objects(
     args: &Args,
-    place: &SpaceTarget,
-    limits: ReclaimLimits,
+    target: &LocalEtcdSettings,
+    limits: DefragSafetyLimits,
     terminal: &TerminalConsole,
 ) -> anyhow::Result<Vec<DeletionCandidates>> {
-    let deletions = args.how.deletions()?;
+    let deletions = args.flags.deletions()?;
     if deletions.is_empty() {
         return Ok(Vec::new());
     }
-    let facts = inspect_when_running(place, terminal).await?;
-    let deletable = build_report(place, facts, &ReclaimProgress::default(), limits).deletable;
+    let space = inspect_when_running(target, terminal).await?;
+    let deletable = build_report(target, space, &ReclaimProgress::default(), limits).deletable;
     let root = HostRoot(args.node.host_root());
     let kubeconfig = args.kubeconfig.as_deref();
-    let warn = |fallback: local_api_server::ApiServerFallback| output::note(&fallback.to_string());
-    let (client, target) =
-        local_api_server::connect(kubeconfig, place.platform, &root, &warn).await?;
-    let described = format!("Target cluster: {target}");
-    let back_up = async { Ok(back_up_before_deletion(place, terminal).await?) };
-    let asked = (described.as_str(), terminal.consent);
-    confirm_and_delete(&client, &deletions, &deletable, asked, back_up).await
+    let warn =
+        |fallback: local_api_client::ApiServerFallbackWarning| output::note(&fallback.to_string());
+    let (client, address) =
+        local_api_client::connect(kubeconfig, target.platform, &root, &warn).await?;
+    let described = format!("Target cluster: {address}");
+    let back_up = async { Ok(back_up_before_deletion(target, terminal).await?) };
+    let prompt = (described.as_str(), terminal.confirmation);
+    confirm_and_delete(&client, &deletions, &deletable, prompt, back_up).await
 }
 
 fn is_caused_by_live_data(error: &SpaceError) -> bool {
@@ -193,35 +194,35 @@ fn is_caused_by_live_data(error: &SpaceError) -> bool {
 }
 
 /// Returns space usage by resource, if this node has a backup.
-fn read_usage(place: &SpaceTarget) -> Option<TopReport> {
-    let repository = Repository::open(&place.backup_path).ok()?;
+fn read_usage(target: &LocalEtcdSettings) -> Option<StorageUsageReport> {
+    let repository = Repository::open(&target.backup_path).ok()?;
     top::read(repository, &EtcdPrefixArgs::default()).ok()
 }
 
 /// Builds the report. Usage comes from the most recent backup and the change log, which can be
 /// slow.
 fn build_report(
-    place: &SpaceTarget,
-    mut facts: ClusterSpace,
-    done: &ReclaimProgress,
-    limits: ReclaimLimits,
+    target: &LocalEtcdSettings,
+    mut space: ClusterSpaceUsage,
+    progress: &ReclaimProgress,
+    limits: DefragSafetyLimits,
 ) -> SpaceReport {
     let (mut objects, mut at) = (Vec::new(), None);
-    if let Some((_, record)) = newest_cluster_backup(place, &facts) {
-        let has_all = facts.revision == Some(record.snapshot.reached_revision());
-        if let Some(top) = read_usage(place) {
+    if let Some((_, record)) = newest_cluster_backup(target, &space) {
+        let has_all = space.revision == Some(record.snapshot.reached_revision());
+        if let Some(top) = read_usage(target) {
             at = (!has_all).then_some(top.until.max(record.started_at));
             objects = top.all;
         }
-        facts.live = (!objects.is_empty()).then(|| LiveDataSize {
-            keys: objects.iter().map(|used| used.objects).sum(),
-            bytes: objects.iter().map(|used| used.bytes).sum(),
-            is_current: facts.revision == Some(record.snapshot.reached_revision()),
-            is_limit: facts.revision == Some(record.snapshot.reached_revision()),
+        space.live = (!objects.is_empty()).then(|| LiveDataSize {
+            keys: objects.iter().map(|usage| usage.objects).sum(),
+            bytes: objects.iter().map(|usage| usage.bytes).sum(),
+            is_current: space.revision == Some(record.snapshot.reached_revision()),
+            is_limit: space.revision == Some(record.snapshot.reached_revision()),
         });
     }
     SpaceReport {
         objects_at: at,
-        ..SpaceReport::new(facts, objects, done, limits)
+        ..SpaceReport::new(space, objects, progress, limits)
     }
 }

@@ -3,12 +3,12 @@
 use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
 use etcd_space::plan::{
-    ClusterSpace, MemberAvailability, MemberSpaceStatus, ReclaimLimits, ReclaimProgress,
+    ClusterSpaceUsage, DefragSafetyLimits, MemberAvailability, MemberDbStatus, ReclaimProgress,
     ReclaimRefusal, ReclaimStep, caveats, check_deletable, refusals, remaining_steps,
 };
 use jiff::Timestamp;
-use policy::quota::advice::cleanup_advice;
-use queries::result_line::ResourceUsage;
+use policy::quota::cleanup_advice::cleanup_advice;
+use queries::result_line::ResourceStorageUsage;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use text::shell::ShellCommand;
@@ -21,7 +21,7 @@ const MAX_LISTED_RESOURCES: usize = 8;
 pub(super) struct SpaceReport {
     pub(super) takes_writes: bool,
     #[serde(flatten)]
-    pub(super) facts: ClusterSpace,
+    pub(super) facts: ClusterSpaceUsage,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) refusals: Vec<String>,
     /// Whether members are restarting, so that `--free` waits for all refusals to clear.
@@ -39,7 +39,7 @@ pub(super) struct SpaceReport {
     pub(super) deletable: Vec<DeletableKind>,
     /// Space usage by resource, according to the most recent backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) objects: Vec<ResourceUsage>,
+    pub(super) objects: Vec<ResourceStorageUsage>,
     /// The time that `objects` describes, if etcd has changed since the most recent backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) objects_at: Option<Timestamp>,
@@ -55,37 +55,39 @@ pub(super) struct DeletableKind {
 }
 
 /// Returns the deletable kinds, largest first.
-fn deletable_kinds(objects: &[ResourceUsage]) -> Vec<DeletableKind> {
+fn deletable_kinds(objects: &[ResourceStorageUsage]) -> Vec<DeletableKind> {
     let mut all: Vec<DeletableKind> = Vec::new();
-    for used in objects {
-        let Ok(deletion) = check_deletable(&used.resource) else {
+    for usage in objects {
+        let Ok(deletion) = check_deletable(&usage.resource) else {
             continue;
         };
         let kind = deletion.kind();
-        match all.iter_mut().find(|one| one.kind == kind) {
+        match all.iter_mut().find(|entry| entry.kind == kind) {
             Some(known) => {
-                known.objects += used.objects;
-                known.bytes += used.bytes;
+                known.objects += usage.objects;
+                known.bytes += usage.bytes;
             }
             None => all.push(DeletableKind {
                 kind,
-                objects: used.objects,
-                bytes: used.bytes,
+                objects: usage.objects,
+                bytes: usage.bytes,
             }),
         }
     }
-    all.sort_by_key(|one| std::cmp::Reverse(one.bytes));
+    all.sort_by_key(|entry| std::cmp::Reverse(entry.bytes));
     all
 }
 
 /// Returns the kinds that take up at least 5% of the live data.
 fn large_kinds<'d>(
-    facts: &ClusterSpace,
+    space: &ClusterSpaceUsage,
     deletable: &'d [DeletableKind],
 ) -> impl Iterator<Item = &'d String> + use<'d> {
-    let all = facts.live.map_or(0, |live| live.bytes);
-    let large = deletable.iter().filter(move |one| one.bytes >= all / 20);
-    large.map(|one| &one.kind)
+    let all = space.live.map_or(0, |live| live.bytes);
+    let large = deletable
+        .iter()
+        .filter(move |entry| entry.bytes >= all / 20);
+    large.map(|entry| &entry.kind)
 }
 
 /// A step with its description, so that steps added by newer versions can still be displayed.
@@ -111,33 +113,33 @@ impl DescribedStep {
 
 impl SpaceReport {
     pub(super) fn new(
-        facts: ClusterSpace,
-        mut objects: Vec<ResourceUsage>,
-        done: &ReclaimProgress,
-        limits: ReclaimLimits,
+        space: ClusterSpaceUsage,
+        mut objects: Vec<ResourceStorageUsage>,
+        progress: &ReclaimProgress,
+        limits: DefragSafetyLimits,
     ) -> Self {
         let deletable = deletable_kinds(&objects);
         objects.truncate(MAX_LISTED_RESOURCES);
-        let takes_writes = facts.revision.is_some() && facts.alarms.is_empty();
-        let steps = remaining_steps(&facts, done);
+        let takes_writes = space.revision.is_some() && space.alarms.is_empty();
+        let steps = remaining_steps(&space, progress);
         let refusals = if takes_writes && steps.is_empty() {
             Vec::new()
         } else {
-            refusals(&facts, done, limits)
+            refusals(&space, progress, limits)
         };
         let is_forbidden = refusals.iter().any(ReclaimRefusal::forbids_deletion);
         // Deletion needs the Kubernetes client.
         let can_delete = cfg!(feature = "kubernetes") && !is_forbidden;
-        let is_to_delete = !steps.is_empty() && facts.is_full_of_objects() && can_delete;
-        let large = large_kinds(&facts, &deletable).filter(|_| is_to_delete);
+        let must_delete = !steps.is_empty() && space.is_full_of_objects() && can_delete;
+        let large = large_kinds(&space, &deletable).filter(|_| must_delete);
         SpaceReport {
             takes_writes,
             delete_first: large.cloned().collect(),
             refusals_can_pass: refusals.iter().any(ReclaimRefusal::is_restart)
                 && refusals.iter().all(ReclaimRefusal::is_transient),
-            caveats: caveats(&facts, &steps),
+            caveats: caveats(&space, &steps),
             refusals: refusals.iter().map(ReclaimRefusal::to_string).collect(),
-            facts,
+            facts: space,
             steps: steps.iter().map(DescribedStep::from_step).collect(),
             deletable,
             objects,
@@ -210,29 +212,29 @@ impl SpaceReport {
     }
 }
 
-/// Renders the cluster's state and its members' sizes. `asked` is the node or endpoint queried.
-pub(super) fn overview(facts: &ClusterSpace, asked: &str) -> String {
-    let members = match facts.members.len() {
+/// Renders the cluster's state and its members' sizes. `via` is the node or endpoint queried.
+pub(super) fn overview(space: &ClusterSpaceUsage, via: &str) -> String {
+    let members = match space.members.len() {
         1 => "1 member".into(),
         members => format!("{members} members"),
     };
     format!(
         "Cluster {:x}: {members}, queried via {}\n{}\n\n{}",
-        facts.cluster_id,
-        one_line(asked),
-        describe_state(facts),
-        members_table(facts)
+        space.cluster_id,
+        one_line(via),
+        describe_state(space),
+        members_table(space)
     )
 }
 
-fn describe_state(facts: &ClusterSpace) -> String {
-    if facts.revision.is_none() {
+fn describe_state(space: &ClusterSpaceUsage) -> String {
+    if space.revision.is_none() {
         return "The cluster has no quorum and is rejecting all writes.".into();
     }
-    if let Some(alarm) = facts.alarms.first() {
-        let member = one_line(&facts.member_name(alarm.member_id));
+    if let Some(alarm) = space.alarms.first() {
+        let member = one_line(&space.member_name(alarm.member_id));
         let kind = one_line(&alarm.kind);
-        return if facts.is_out_of_space() {
+        return if space.is_out_of_space() {
             format!(
                 "etcd is full and is rejecting all writes: member {member} has an active \
                  {kind} alarm."
@@ -241,9 +243,9 @@ fn describe_state(facts: &ClusterSpace) -> String {
             format!("Member {member} has an active {kind} alarm.")
         };
     }
-    let mut serving = facts.responding_members();
-    let is_any_unknown = facts.responding_members().count() < facts.members.len();
-    if facts.is_nearly_full() {
+    let mut serving = space.responding_members();
+    let is_any_unknown = space.responding_members().count() < space.members.len();
+    if space.is_nearly_full() {
         "etcd is nearly full and may soon start rejecting writes.".into()
     } else if is_any_unknown || serving.any(|(_, serving)| serving.quota_bytes.is_none()) {
         "etcd is accepting writes, but its free space could not be determined.".into()
@@ -252,9 +254,9 @@ fn describe_state(facts: &ClusterSpace) -> String {
     }
 }
 
-fn members_table(facts: &ClusterSpace) -> String {
-    let rows = facts.members.iter().map(|member| {
-        let mut name = one_line(&facts.member_name(member.id));
+fn members_table(space: &ClusterSpaceUsage) -> String {
+    let rows = space.members.iter().map(|member| {
+        let mut name = one_line(&space.member_name(member.id));
         if member.is_here {
             name += " (local)";
         }
@@ -280,7 +282,7 @@ fn members_table(facts: &ClusterSpace) -> String {
     output::table(header, rows)
 }
 
-fn member_row(name: String, serving: &MemberSpaceStatus) -> [String; 7] {
+fn member_row(name: String, serving: &MemberDbStatus) -> [String; 7] {
     let or_unknown = |bytes: Option<u64>| bytes.map_or_else(|| "unknown".into(), output::size);
     let role = match (serving.is_leader, serving.is_learner) {
         (true, _) => "leader",
@@ -305,20 +307,21 @@ fn member_row(name: String, serving: &MemberSpaceStatus) -> [String; 7] {
     ]
 }
 
-fn objects_table(all: &[ResourceUsage]) -> String {
+fn objects_table(all: &[ResourceStorageUsage]) -> String {
     if all.is_empty() {
         return "Cannot determine what is using the space, because this node has no backup to analyze".into();
     }
-    let rows = all.iter().take(MAX_LISTED_RESOURCES).map(|used| {
+    let rows = all.iter().take(MAX_LISTED_RESOURCES).map(|usage| {
         [
-            one_line(&kubernetes_objects::kubectl_name(&used.resource)),
-            used.namespace
+            one_line(&kubernetes_objects::kubectl_name(&usage.resource)),
+            usage
+                .namespace
                 .as_deref()
                 .map_or_else(|| "-".into(), one_line),
-            used.objects.to_string(),
-            output::size(used.bytes),
-            output::size(used.changed_bytes),
-            cleanup_advice(&used.resource).unwrap_or("-").into(),
+            usage.objects.to_string(),
+            output::size(usage.bytes),
+            output::size(usage.changed_bytes),
+            cleanup_advice(&usage.resource).unwrap_or("-").into(),
         ]
     });
     let header = [

@@ -548,7 +548,7 @@ fn runbook_commands_work_days_after_installation() {
             wait_for_a_new_backup(&cluster);
         }
         let see_clock = |command: &mut Command| clock.show_to(command);
-        let told = match block.place.as_str() {
+        let told = match block.tag.as_str() {
             "" => works(shell.run_as(see_clock, &block.commands), &block.commands),
             "on-a-node" => {
                 let snapshot = "cp $(ls /var/lib/etcd-auto-backup/*/*.db | tail -1) snapshot.db";

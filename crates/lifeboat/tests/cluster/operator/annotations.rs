@@ -289,7 +289,7 @@ fn pvc_storage_keeps_verified_backups_that_outlive_the_node() {
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn volume_of_a_lost_node_is_readable_after_fencing() {
     let Some(mut cluster) = cluster(3, None) else {
         return;

@@ -175,7 +175,7 @@ fn backups_continue_during_a_long_api_server_outage() {
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
     let Some(mut cluster) = cluster(1, None) else {
         return;
@@ -303,7 +303,7 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
 }
 
 #[test]
-#[ignore = "takes some minutes, and is for its figures"]
+#[ignore = "benchmark; takes several minutes"]
 fn with_200_backups_and_1000_requests_it_stays_small_and_quiet() {
     let Some(cluster) = cluster(3, None) else {
         return;

@@ -214,7 +214,7 @@ fn stale_node_is_reported_until_it_recovers() {
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn freshness_follows_node_membership_and_labels() {
     let Some(cluster) = cluster(3, None) else {
         return;

@@ -210,7 +210,7 @@ fn each_of_five_nodes_takes_its_turn() {
 }
 
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes several minutes"]
 fn with_retention_by_size_the_newest_that_fit_are_kept() {
     let Some(cluster) = cluster(1, None) else {
         return;

@@ -8,7 +8,7 @@ use test_support::kubernetes::conflict::{ConflictTarget, ConflictingWriter};
 use test_support::kubernetes::faults::ClusterFault;
 
 #[test]
-#[ignore = "for whoever changes the simulated cluster: takes some minutes"]
+#[ignore = "takes several minutes; run after changing the cluster simulator"]
 fn components_can_be_stopped_frozen_partitioned_and_healed() {
     let Some(mut cluster) = options(3).as_ref().map(TestCluster::start) else {
         return;
@@ -94,7 +94,7 @@ fn components_can_be_stopped_frozen_partitioned_and_healed() {
 }
 
 #[test]
-#[ignore = "for whoever changes the simulated cluster: takes some minutes"]
+#[ignore = "takes several minutes; run after changing the cluster simulator"]
 fn watches_expire_and_writes_conflict() {
     let Some(mut cluster) = options(1).as_ref().map(TestCluster::start) else {
         return;

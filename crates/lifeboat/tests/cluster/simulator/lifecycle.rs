@@ -72,7 +72,7 @@ spec:
 }
 
 #[test]
-#[ignore = "for whoever changes the simulated cluster: takes some minutes"]
+#[ignore = "takes several minutes; run after changing the cluster simulator"]
 fn it_looks_like_openshift_to_whoever_asks() {
     let Some(mut options) = options(1) else {
         return;
@@ -176,7 +176,7 @@ fn it_looks_like_openshift_to_whoever_asks() {
 }
 
 #[test]
-#[ignore = "the older Kubernetes takes long to build: `cargo xtask test --all` gets it, and runs this"]
+#[ignore = "older Kubernetes is slow to build; `cargo xtask test --all` builds it and runs this"]
 fn the_older_kubernetes_runs_as_well() {
     let Some(mut options) = options(1) else {
         return;
@@ -211,7 +211,7 @@ fn processes(word: &str) -> usize {
 const HOLDS: &str = "LIFEBOAT_TEST_HOLDS_A_CLUSTER";
 
 #[test]
-#[ignore = "no test, but what the next one kills"]
+#[ignore = "helper process that the next test starts and kills"]
 fn holds_a_cluster_until_it_is_killed() {
     let cluster = TestCluster::start(&options(1).unwrap());
     let image = "--image=lifeboat.test/host";

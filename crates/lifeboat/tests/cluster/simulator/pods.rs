@@ -8,7 +8,7 @@ use test_support::kubernetes::cluster::TestCluster;
 use test_support::kubernetes::image::FakeImage;
 
 #[test]
-#[ignore = "for whoever changes the simulated cluster: takes some minutes"]
+#[ignore = "takes several minutes; run after changing the cluster simulator"]
 fn daemon_sets_jobs_and_cron_jobs_run_to_their_end() {
     let Some(cluster) = options(3).as_ref().map(TestCluster::start) else {
         return;
@@ -130,7 +130,7 @@ spec:
 }
 
 #[test]
-#[ignore = "for whoever changes the simulated cluster: takes some minutes"]
+#[ignore = "takes several minutes; run after changing the cluster simulator"]
 fn pods_honor_restart_policy_security_context_and_account() {
     let Some(mut options) = options(1) else {
         return;

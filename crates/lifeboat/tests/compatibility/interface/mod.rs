@@ -82,7 +82,7 @@ fn released_json_fields_metrics_and_legacy_crds_are_there_in_a_cluster() {
 
 /// Without the variable it does nothing, so that running all ignored tests records nothing.
 #[test]
-#[ignore = "changes released/interface.json; CONTRIBUTING.md says when to run it"]
+#[ignore = "updates released/interface.json; see CONTRIBUTING.md for when to run it"]
 fn record() {
     if std::env::var_os("LIFEBOAT_RECORD_RELEASE").is_none() {
         return;

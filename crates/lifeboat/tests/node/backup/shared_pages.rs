@@ -7,7 +7,7 @@ use crate::support::node::{
     wait_until,
 };
 use repository::directory::Repository;
-use repository::directory::disk_use::DiskUsage;
+use repository::directory::disk_usage::DiskUsage;
 use rstest::rstest;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -185,7 +185,7 @@ fn a_deletion_that_is_too_large_for_the_watch_is_read_from_one_snapshot() {
 }
 
 #[test]
-#[ignore = "takes minutes, and needs --release on a slow machine"]
+#[ignore = "takes several minutes and requires --release on a slow machine"]
 fn the_deletion_of_a_prefix_with_600_000_keys_leaves_no_gap() {
     delete_prefix(600_000, 40);
 }

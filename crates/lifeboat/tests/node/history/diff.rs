@@ -544,7 +544,7 @@ fn running_member_and_missing_or_corrupt_wal_are_refused() {
 }
 
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes several minutes"]
 fn four_hundred_thousand_keys_are_compared_in_32_mib() {
     let dir = TempDir::new().unwrap();
     let [now, then] = ["now", "then"].map(|name| dir.path().join(name));

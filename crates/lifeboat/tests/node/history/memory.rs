@@ -4,7 +4,9 @@
 use crate::support::node::{
     BackupServerProcess, backup_once, command, text, told, wait_until, wait_within,
 };
-use change_log::{LastRecord, LogRecord, RaftProgress, RevisionMark, SegmentHeader, SegmentWriter};
+use change_log::{
+    LastRecordChecksum, LogRecord, RaftProgress, SegmentHeader, SegmentWriter, TimestampedRevision,
+};
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
 use rustix::fs::{FlockOperation, flock};
@@ -31,7 +33,7 @@ type Change = (String, i64, String);
 /// etcd.
 struct SyntheticLog {
     dir: TempDir,
-    life: u64,
+    incarnation: u64,
     revision: i64,
     second: i64,
 }
@@ -40,7 +42,7 @@ impl SyntheticLog {
     fn new() -> Self {
         let log = SyntheticLog {
             dir: TempDir::new().unwrap(),
-            life: 1,
+            incarnation: 1,
             revision: 1,
             second: START_S,
         };
@@ -52,8 +54,8 @@ impl SyntheticLog {
         self.dir.path().join("backups")
     }
 
-    fn mark(&self) -> RevisionMark {
-        RevisionMark {
+    fn mark(&self) -> TimestampedRevision {
+        TimestampedRevision {
             revision: self.revision,
             at: Timestamp::from_second(self.second).unwrap(),
         }
@@ -84,12 +86,12 @@ impl SyntheticLog {
         }
         let mut head = SegmentHeader {
             version: 1,
-            life: self.life,
+            incarnation: self.incarnation,
             cluster_id: format!("{:016x}", 7),
             after: marks[0].revision.to_string(),
             to: self.revision.to_string(),
             marks,
-            last: LastRecord {
+            last: LastRecordChecksum {
                 revision: self.revision,
                 sub: 0,
                 crc32c: 0,
@@ -216,7 +218,7 @@ fn memory_does_not_grow_with_deletions_or_keys_before_a_restore() {
     // There is no backup, so it ends when it has found the point in time.
     let deleted = log.run_within_target("get configmaps -n shop --at before-deletion");
     assert!(!deleted.contains("no deletions of"), "{deleted}");
-    log.life += 1;
+    log.incarnation += 1;
     log.add(1, deletions(1));
     let changes = log.run_within_target("log all -A");
     assert!(changes.contains("(1999901 more not shown)"), "{changes}");

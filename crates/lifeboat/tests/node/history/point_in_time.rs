@@ -4,9 +4,9 @@ use crate::support::node;
 use crate::support::node::restore::{hash_kv, read_log, refused, start_restored};
 use crate::support::node::{lifeboat, text, told};
 use etcd_file::bolt::BoltFile;
-use etcd_file::check::{FileOrigin, check};
+use etcd_file::check::{DatabaseFileKind, check};
 use etcd_file::mvcc::hash_kv as offline_hash_kv;
-use etcd_file::{FilePrefix, Scratch};
+use etcd_file::{LengthLimitedFile, ScratchStorage};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use serde_json::Value;
@@ -184,10 +184,10 @@ impl Cluster {
 /// HashKV of a snapshot at its end, computed from its file.
 fn hash_of_file(snapshot: &Path, revision: i64) -> u64 {
     let file = std::fs::read(snapshot).unwrap();
-    let data = FilePrefix::new(&file, file.len() as u64 - 32);
-    let scratch = || -> std::io::Result<Box<dyn Scratch>> { Ok(Box::new(Vec::<u8>::new())) };
+    let data = LengthLimitedFile::new(&file, file.len() as u64 - 32);
+    let scratch = || -> std::io::Result<Box<dyn ScratchStorage>> { Ok(Box::new(Vec::<u8>::new())) };
     let go_on = &mut |_| ControlFlow::Continue(());
-    let checked = check(&data, FileOrigin::Snapshot, &scratch, go_on).unwrap();
+    let checked = check(&data, DatabaseFileKind::Snapshot, &scratch, go_on).unwrap();
     let summary = checked.summary.unwrap();
     assert_eq!(summary.current_revision, revision);
     let bolt = BoltFile::open(&data).unwrap();
@@ -284,7 +284,7 @@ fn restored_revision_matches_what_etcd_had() {
 }
 
 #[test]
-#[ignore = "takes some ten minutes: 200 histories, a quarter of them with each version of etcd"]
+#[ignore = "takes about ten minutes: 200 histories, a quarter per etcd version"]
 fn two_hundred_random_histories_are_restored_with_each_version_of_etcd() {
     std::thread::scope(|scope| {
         for (first, version) in (100..).zip(VERSIONS) {

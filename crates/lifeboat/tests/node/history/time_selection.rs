@@ -2,7 +2,7 @@
 
 use crate::support::node::restore::{log_backup, read_log, read_log_of, refused, start_restored};
 use crate::support::node::{BackupServerProcess, backup_once, lifeboat, text, told, wait_until};
-use etcd_file::wire::write_varint;
+use etcd_file::protobuf_wire::write_varint;
 use jiff::{SignedDuration, Timestamp};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;

@@ -433,12 +433,12 @@ fn recovery_windows_of_every_incarnation_are_restorable() {
         return;
     };
     let mut first: Option<String> = None;
-    for life in 0..3 {
+    for incarnation in 0..3 {
         if let Some(first) = &first {
             story.restore_with_etcdutl(first, None);
         }
         for hour in 0..3 {
-            story.put("web", &format!("life {life}, hour {hour}"));
+            story.put("web", &format!("life {incarnation}, hour {hour}"));
             let backup = story.back_up();
             first.get_or_insert(backup);
             story.later(HOUR);
@@ -455,12 +455,12 @@ fn last_backups_of_two_previous_clusters_are_retained_for_13_months() {
     };
     let keep = ["--type=RetentionNumber", "--max-number-of-backups=2"];
     let mut former = Vec::new();
-    for life in ["first", "second", "running"] {
-        story.put("web", life);
+    for incarnation in ["first", "second", "running"] {
+        story.put("web", incarnation);
         let older = story.back_up_with(&keep);
         story.later(HOUR);
-        story.put("web", &format!("{life}, and later"));
-        if life != "running" {
+        story.put("web", &format!("{incarnation}, and later"));
+        if incarnation != "running" {
             former.push((story.back_up_with(&keep), story.truth.last_observed_at()));
             story.later(DAY);
             story.restore_with_etcdutl(&older, None);

@@ -5,8 +5,8 @@ use crate::incarnations::scenario::random::{
     IncarnationStart, QUESTIONS, history, shrink_failure, wrong_answers,
 };
 
-fn assert_right(seed: u64, new_lives: &[IncarnationStart]) {
-    if let Some(wrong) = wrong_answers(&history(seed, new_lives), &QUESTIONS) {
+fn assert_right(seed: u64, starts: &[IncarnationStart]) {
+    if let Some(wrong) = wrong_answers(&history(seed, starts), &QUESTIONS) {
         panic!("{wrong}");
     }
 }
@@ -47,7 +47,7 @@ fn random_history_with_reverted_data_dirs() {
 }
 
 #[test]
-#[ignore = "takes some ten minutes: five histories for each question and each way to begin a new life"]
+#[ignore = "takes about ten minutes: five histories per query and type of etcd reset or restore"]
 fn many_random_histories_are_answered_as_they_were() {
     let mut wrong_count = 0;
     for kind in [

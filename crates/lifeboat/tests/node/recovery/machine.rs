@@ -39,7 +39,7 @@ impl Machine {
     /// namespace.
     pub(crate) fn start(binaries: &EtcdInstallation, flags: &str) -> Option<Machine> {
         let Some(network) = PrivateNetwork::create() else {
-            skip("no network of its own can be made here: run as root");
+            skip("cannot create a network namespace: run as root");
             return None;
         };
         let programs = TestDir::create("lifeboat-programs-");

@@ -71,7 +71,7 @@ struct PlatformMachine {
 fn machine() -> Option<(SystemdMachine, TestDir)> {
     let binaries = require_default()?;
     let Some(network) = PrivateNetwork::create() else {
-        skip("no network of its own can be made here: run as root");
+        skip("cannot create a network namespace: run as root");
         return None;
     };
     let programs = TestDir::create("lifeboat-programs-");

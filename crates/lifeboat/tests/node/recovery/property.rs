@@ -264,7 +264,7 @@ fn the_proposed_command_restores_the_newest_intact_state(#[values(0, 1, 2, 3)] c
 }
 
 #[test]
-#[ignore = "takes long; `cargo xtask recovery` runs it"]
+#[ignore = "slow; `cargo xtask recovery` runs it"]
 fn many_seeds() {
     let number = |name| {
         std::env::var(name)

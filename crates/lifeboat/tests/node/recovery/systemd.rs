@@ -128,7 +128,7 @@ struct Machines {
 impl Machines {
     fn start(binaries: &EtcdInstallation) -> Option<Machines> {
         let Some(network) = PrivateNetwork::create() else {
-            skip("no network of its own can be made here: run as root");
+            skip("cannot create a network namespace: run as root");
             return None;
         };
         let network = Arc::new(network);

@@ -4,7 +4,7 @@ use super::{lifeboat, text, told};
 use disk::DiskWatchdog;
 use disk::progress::{NoopMonitor, SharedMonitor};
 use jiff::Timestamp;
-use repository::change_log::{ChangeLog, SnapshotOrigin, ingest_backup};
+use repository::change_log::{ChangeLog, SnapshotClusterAndTime, ingest_backup};
 use repository::directory::Repository;
 use serde_json::Value;
 use std::path::Path;
@@ -80,14 +80,14 @@ pub(crate) fn read_log(repository: &Path, snapshot: &Path, minutes: i64) {
 
 /// Like `read_log`, for the given cluster ID.
 pub(crate) fn read_log_of(log: &ChangeLog, cluster_id: u64, snapshot: &Path, minutes: i64) {
-    let reading = SnapshotOrigin {
+    let reading = SnapshotClusterAndTime {
         cluster_id,
         at: Timestamp::from_second(1_800_000_000 + minutes * 60).unwrap(),
     };
     take_into_log(log, snapshot, &reading);
 }
 
-pub(crate) fn take_into_log(log: &ChangeLog, snapshot: &Path, reading: &SnapshotOrigin) {
+pub(crate) fn take_into_log(log: &ChangeLog, snapshot: &Path, reading: &SnapshotClusterAndTime) {
     let snapshot = std::fs::read(snapshot).unwrap();
     let writer = log
         .writer(Some(1), reading.at, Arc::new(NoopMonitor))

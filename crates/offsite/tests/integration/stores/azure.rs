@@ -1,7 +1,7 @@
 //! Tests Azure Blob Storage, using the Azurite emulator and mock servers on loopback.
 
 use super::{BACKUPS, Node, open_with};
-use offsite::bucket::credential_audit::WorstCaseDamage;
+use offsite::bucket::credential_audit::StolenCredentialImpact;
 use offsite::bucket::probe::probe;
 use offsite::store::{PutOutcome, StoreError, StoreSettings};
 use test_support::azure_store::{ACCOUNT, Azurite, CONTAINER};
@@ -77,8 +77,8 @@ fn account_key_can_destroy_backups_but_a_create_only_sas_cannot() {
         server.connection_string(),
     )];
     let with_key = open_with(&place, &key, StoreSettings::default());
-    let theft = probe(&*with_key).theft.unwrap();
-    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
+    let audit = probe(&*with_key).audit.unwrap();
+    assert_eq!(audit.worst_case(), StolenCredentialImpact::Destroyed);
     assert!(with_key.list("lifeboat1").unwrap().is_empty());
 
     let signature = [

@@ -40,7 +40,7 @@ impl<F: Fn(&str, &str) -> bool + Sync> Store for FailingStoreWrapper<F> {
         if (self.fails)("read", name) {
             return Err(StoreError::Failed {
                 store: self.name(),
-                what: "read",
+                action: "read",
                 name: name.into(),
                 problem: "Input/output error".into(),
             });
@@ -60,7 +60,7 @@ impl<F: Fn(&str, &str) -> bool + Sync> Store for FailingStoreWrapper<F> {
         if (self.fails)("delete", name) {
             return Err(StoreError::Refused {
                 store: self.name(),
-                what: "delete",
+                action: "delete",
                 name: name.into(),
                 problem: "a policy protects it".into(),
             });

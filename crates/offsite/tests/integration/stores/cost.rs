@@ -2,9 +2,9 @@
 
 use super::{BACKUPS, Node, open};
 use disk::progress::NoopMonitor;
-use offsite::encryption::Recipients;
+use offsite::encryption::AgeRecipients;
 use offsite::format::OffsiteRetention;
-use offsite::upload::latest_backup::NodeUploader;
+use offsite::upload::node_uploader::NodeUploader;
 use test_support::http_server::HttpServer;
 use test_support::object_stores::TestS3Server;
 
@@ -24,7 +24,7 @@ fn incremental_upload_takes_nine_lists_and_three_writes() {
     let store = open(&settings);
     let copies = NodeUploader {
         backup_path: &node.path("backups"),
-        recipients: Some(&Recipients::read(&node.path("public")).unwrap()),
+        recipients: Some(&AgeRecipients::read(&node.path("public")).unwrap()),
         keep: OffsiteRetention::default(),
     };
     let newest = node.path("backups").join(BACKUPS[1]);
@@ -35,7 +35,7 @@ fn incremental_upload_takes_nine_lists_and_three_writes() {
     let looked = copies
         .check_and_repair(&*store, &NoopMonitor)
         .unwrap()
-        .copied;
+        .outcome;
     assert!(looked.existed, "a look sends no new backup");
     let first = counts.requests().len();
     copies.upload_latest(&*store, &NoopMonitor).unwrap();

@@ -10,9 +10,9 @@ use offsite::catalog::restorability::{Restorability, check_restorability};
 use offsite::download::backup::{fetch, load_manifest};
 use offsite::download::error::FetchError;
 use offsite::download::verify::verify;
-use offsite::encryption::Identities;
-use offsite::format::ObjectLoss;
-use offsite::format::{CompanionObject, LineageId, OffsiteKey, OffsiteObjectKind};
+use offsite::encryption::AgeIdentities;
+use offsite::format::ObjectLossKind;
+use offsite::format::{OffsiteObjectKey, OffsiteObjectKind, SidecarObjectKind, UploadLineageId};
 use offsite::prune::prune;
 use offsite::store::{ObjectLockMode, Store, StoreSettings, StoreUrl};
 use offsite::upload::backup::UploadOutcome;
@@ -67,15 +67,15 @@ fn next_upload_does_not_reuse_a_corrupt_pack() {
     assert_eq!(lost.len(), 1);
     assert_eq!(
         (&*lost[0].backup, lost[0].loss),
-        (BACKUPS[0], ObjectLoss::Damaged)
+        (BACKUPS[0], ObjectLossKind::Damaged)
     );
     assert!(copied.health.read_at.is_none(), "nothing was whole");
     let newest = &list_backups(&*store, &OffsiteFilter::default()).unwrap()[0];
-    let identities = Identities::read(&node.path("private")).unwrap();
+    let identities = AgeIdentities::read(&node.path("private")).unwrap();
     verify(&*store, newest, Some(&identities), None, &NoopMonitor).unwrap();
     let conditions = shown(&*store);
     assert!(matches!(conditions[0], Restorability::Whole { .. }));
-    assert_eq!(conditions[1], Restorability::Lost(ObjectLoss::Damaged));
+    assert_eq!(conditions[1], Restorability::Lost(ObjectLossKind::Damaged));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_loss_that_only_a_read_shows_is_known_until_a_read_is_good() {
     };
     assert_eq!(lost(1), 1);
     // Without the marker, a listing shows only correct names and sizes.
-    let mark = CompanionObject::Damaged.name(pack.to_str().unwrap());
+    let mark = SidecarObjectKind::Corrupt.name(pack.to_str().unwrap());
     std::fs::remove_file(mark).unwrap();
     assert_eq!(lost(2), 1);
     std::fs::write(&pack, whole).unwrap();
@@ -109,7 +109,7 @@ fn false_corruption_marker_is_ignored_if_the_node_can_read() {
     node.copy(BACKUPS[0], &*store).unwrap();
     let all = store.list("lifeboat1").unwrap().into_iter();
     for pack in all.filter(|object| object.name.contains("/data/")) {
-        let mark = CompanionObject::Damaged.name(&pack.name);
+        let mark = SidecarObjectKind::Corrupt.name(&pack.name);
         store.put(&mark, "false".into()).unwrap();
     }
     for _ in 0..2 {
@@ -139,7 +139,7 @@ fn corruption_is_found_in_backups_from_before_a_node_rebuild() {
     node.copy_at(tomorrow, BACKUPS[1], &*store).unwrap();
     let shown = shown(&*store);
     assert!(
-        is_whole(&shown[0]) && shown[1] == Restorability::Lost(ObjectLoss::Damaged),
+        is_whole(&shown[0]) && shown[1] == Restorability::Lost(ObjectLossKind::Damaged),
         "{shown:?}"
     );
 }
@@ -149,8 +149,8 @@ fn rebuilt_cluster_with_the_same_id_gets_a_new_lineage() {
     let node = Node::new();
     let store = directory(&node);
     let lineage = |copied: UploadOutcome| {
-        let key = OffsiteKey::parse_relative(&copied.copy.manifest).unwrap();
-        (key.holder.cluster, key.holder.lineage)
+        let key = OffsiteObjectKey::parse_relative(&copied.copy.manifest).unwrap();
+        (key.lineage.cluster, key.lineage.id)
     };
     let now = Timestamp::now();
     let mut later = node.backup(BACKUPS[1]);
@@ -162,7 +162,7 @@ fn rebuilt_cluster_with_the_same_id_gets_a_new_lineage() {
     let store = directory(&other);
     let first = lineage(other.copy(BACKUPS[0], &*store).unwrap());
     later.record.snapshot.revision = 1;
-    later.record.life = Some(BACKUPS[1].into());
+    later.record.incarnation = Some(BACKUPS[1].into());
     let again = lineage(other.copy_of(now, &later, &*store).unwrap());
     assert!(again.0 == first.0 && again.1 != first.1);
 }
@@ -174,11 +174,11 @@ fn uploads_stay_incremental_without_earlier_local_backups() {
     let lineages = BACKUPS.map(|name| {
         let mut backup = node.backup(name);
         // The node has no earlier backup to compare with.
-        backup.record.life = Some(name.into());
+        backup.record.incarnation = Some(name.into());
         let copied = node.copy_of(Timestamp::now(), &backup, &*store).unwrap();
-        OffsiteKey::parse_relative(&copied.copy.manifest)
+        OffsiteObjectKey::parse_relative(&copied.copy.manifest)
             .unwrap()
-            .holder
+            .lineage
     });
     assert_eq!(lineages[0], lineages[1]);
 }
@@ -188,7 +188,7 @@ fn manifest_marker_triggers_an_upload_and_hides_no_backup() {
     let node = Node::new();
     let store = directory(&node);
     let first = node.copy(BACKUPS[0], &*store).unwrap();
-    let note = CompanionObject::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
+    let note = SidecarObjectKind::Corrupt.name(&format!("lifeboat1/{}", first.copy.manifest));
     store.put(&note, "a bad cable".into()).unwrap();
     let unable_to_read = FailingStoreWrapper::new(directory(&node), |what, _| what == "read");
     let later = Timestamp::now() + SignedDuration::from_mins(1);
@@ -209,7 +209,7 @@ fn false_manifest_marker_is_ignored_if_the_node_can_read() {
     let first = node.copy(BACKUPS[0], &*store).unwrap();
     // This uses up the node's reads for the day.
     node.copy(BACKUPS[0], &*store).unwrap();
-    let note = CompanionObject::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
+    let note = SidecarObjectKind::Corrupt.name(&format!("lifeboat1/{}", first.copy.manifest));
     store.put(&note, "a bad cable".into()).unwrap();
     let later = Timestamp::now() + SignedDuration::from_mins(1);
     assert!(node.copy_at(later, BACKUPS[0], &*store).unwrap().existed);
@@ -227,11 +227,11 @@ fn prune_skips_a_node_whose_needed_packs_are_unknown() {
         .unwrap()
         .remove(0)
         .key;
-    let needs = CompanionObject::Needs.name(&newest.to_string());
+    let needs = SidecarObjectKind::References.name(&newest.to_string());
     let mut put = |expires, kind| {
         (newest.expires, newest.kind) = (expires, kind);
         store.put(&newest.to_string(), "x".into()).unwrap();
-        newest.holder.lineage = LineageId(1);
+        newest.lineage.id = UploadLineageId(1);
     };
     let (backup, revision) = ("2026-12-01_000000".into(), 1);
     put(
@@ -270,7 +270,7 @@ fn object_unreadable_for_a_day_is_treated_as_lost() {
         what == "read" && name.ends_with(&first)
     });
     let all = list_backups(&store, &OffsiteFilter::default()).unwrap();
-    let identities = Identities::read(&node.path("private")).unwrap();
+    let identities = AgeIdentities::read(&node.path("private")).unwrap();
     let to = node.path("states");
     let error = fetch(
         &store,
@@ -313,7 +313,7 @@ fn packs_are_read_concurrently_and_the_first_corrupt_one_is_named() {
 
     packs(&node, &*directory(&node)).iter().for_each(damage);
     let newest = list_backups(&*directory(&node), &OffsiteFilter::default()).unwrap();
-    let identities = Identities::read(&node.path("private")).unwrap();
+    let identities = AgeIdentities::read(&node.path("private")).unwrap();
     let listed = load_manifest(&*directory(&node), &newest[0].key, Some(&identities), None);
     let listed = listed.unwrap().head.packs;
     let [first, second] = [0, 1].map(|index| listed[index].key.clone());
@@ -356,7 +356,7 @@ fn canceled_download_leaves_nothing_behind() {
     let store = directory(&node);
     node.copy(BACKUPS[0], &*store).unwrap();
     let copy = &list_backups(&*store, &OffsiteFilter::default()).unwrap()[0];
-    let identities = Identities::read(&node.path("private")).unwrap();
+    let identities = AgeIdentities::read(&node.path("private")).unwrap();
     let to = TempDir::new().unwrap();
     let stopped = fetch(
         &*store,
@@ -367,7 +367,7 @@ fn canceled_download_leaves_nothing_behind() {
         None,
         &Stopped,
     );
-    assert!(matches!(stopped, Err(FetchError::Stopped)));
+    assert!(matches!(stopped, Err(FetchError::Interrupted)));
     assert_eq!(std::fs::read_dir(to.path()).unwrap().count(), 0);
 }
 
@@ -378,7 +378,10 @@ fn lost_offsite_backup_is_uploaded_again() {
     let class = |copied: UploadOutcome| copied.copy.manifest.split_once('/').unwrap().0.to_string();
     let first = class(node.copy(BACKUPS[0], &*store).unwrap());
     std::fs::remove_file(&packs(&node, &*store)[0]).unwrap();
-    assert_eq!(shown(&*store), [Restorability::Lost(ObjectLoss::Missing)]);
+    assert_eq!(
+        shown(&*store),
+        [Restorability::Lost(ObjectLossKind::Missing)]
+    );
     // Names have whole seconds.
     std::thread::sleep(std::time::Duration::from_millis(1100));
     let copied = node.copy(BACKUPS[0], &*store).unwrap();
@@ -429,7 +432,7 @@ fn write_only_node_learns_of_corruption_found_by_verify() {
         "{copied:?}"
     );
     let copy = &list_backups(&*direct, &OffsiteFilter::default()).unwrap()[0];
-    let identities = Identities::read(&node.path("private")).unwrap();
+    let identities = AgeIdentities::read(&node.path("private")).unwrap();
     let error = verify(&*direct, copy, Some(&identities), None, &NoopMonitor).unwrap_err();
     assert!(
         error
@@ -483,9 +486,12 @@ fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
     // An administrator can give this name to a storage class that is not an archive.
     assert!(matches!(shown(&*store)[..], [Restorability::Whole { .. }]));
     is_archive.store(true, Ordering::Relaxed);
-    assert_eq!(shown(&*store), [Restorability::Lost(ObjectLoss::Archived)]);
+    assert_eq!(
+        shown(&*store),
+        [Restorability::Lost(ObjectLossKind::Archived)]
+    );
     let copied = node.copy_at(now, BACKUPS[1], &*store).unwrap();
-    assert_eq!(copied.health.lost[0].loss, ObjectLoss::Archived);
+    assert_eq!(copied.health.lost[0].loss, ObjectLossKind::Archived);
     // Each replacement would also be archived, and locked for a year.
     assert!(copied.expires < first.expires);
     assert!(copied.sent_objects > 2, "not only what has changed");
@@ -498,8 +504,11 @@ fn verify_clears_a_false_manifest_marker() {
     let copied = node.copy(BACKUPS[0], &*store).unwrap();
     let note = format!("lifeboat1/{}.damaged", copied.copy.manifest);
     store.put(&note, "a proxy has answered".into()).unwrap();
-    assert_eq!(shown(&*store), [Restorability::Lost(ObjectLoss::Damaged)]);
-    let identities = Identities::read(&node.path("private")).unwrap();
+    assert_eq!(
+        shown(&*store),
+        [Restorability::Lost(ObjectLossKind::Damaged)]
+    );
+    let identities = AgeIdentities::read(&node.path("private")).unwrap();
     let copy = &list_backups(&*store, &OffsiteFilter::default()).unwrap()[0];
     verify(&*store, copy, Some(&identities), None, &NoopMonitor).unwrap();
     assert!(matches!(shown(&*store)[..], [Restorability::Whole { .. }]));
@@ -512,7 +521,7 @@ fn prune_keeps_the_previous_backup_if_the_last_manifest_is_empty() {
     let now = Timestamp::now();
     let long_ago = now - SignedDuration::from_hours(500 * 24);
     let [_, last] = BACKUPS.map(|name| node.copy_at(long_ago, name, &*store).unwrap());
-    let mut key = OffsiteKey::parse_relative(&last.copy.manifest).unwrap();
+    let mut key = OffsiteObjectKey::parse_relative(&last.copy.manifest).unwrap();
     // As after a `cp` that was interrupted.
     store.remove(&key.to_string()).unwrap();
     store.put(&key.to_string(), "".into()).unwrap();
@@ -520,7 +529,7 @@ fn prune_keeps_the_previous_backup_if_the_last_manifest_is_empty() {
     let (backup, revision) = (format_backup_name(now), 1);
     key.kind = OffsiteObjectKind::Manifest { backup, revision };
     key.expires = now + SignedDuration::from_hours(99);
-    key.holder.lineage = LineageId(1);
+    key.lineage.id = UploadLineageId(1);
     store.put(&key.to_string(), "x".into()).unwrap();
     prune(&*store, &OffsiteFilter::default(), false, false).unwrap();
     let left = list_backups(&*store, &OffsiteFilter::default()).unwrap();

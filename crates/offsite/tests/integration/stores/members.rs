@@ -7,7 +7,7 @@ use offsite::catalog::cluster_backups::group_by_cluster_backup;
 use offsite::catalog::filter::OffsiteFilter;
 use offsite::catalog::restorability::check_restorability;
 use offsite::download::error::FetchError;
-use offsite::encryption::Identities;
+use offsite::encryption::AgeIdentities;
 use offsite::select::latest::{LatestOffsiteBackup, resolve_latest};
 use offsite::store::StoreSettings;
 use policy::metadata::BackupMetadata;
@@ -28,10 +28,13 @@ fn latest_is_ambiguous_between_servers_with_the_same_id() {
     check_restorability(&*store, &mut all).unwrap();
     assert_eq!(group_by_cluster_backup(all.clone()).len(), 3);
     let all: Vec<_> = all.iter().collect();
-    let identities = Identities::read(&one.path("private")).unwrap();
+    let identities = AgeIdentities::read(&one.path("private")).unwrap();
     let found = resolve_latest(&*store, &all, Some(&identities), None);
     let error = found.err().expect("a question for the person");
-    assert!(matches!(error, FetchError::Servers { .. }), "{error}");
+    assert!(
+        matches!(error, FetchError::MultipleServers { .. }),
+        "{error}"
+    );
 }
 
 #[test]
@@ -42,7 +45,7 @@ fn latest_skips_the_first_backup_of_a_member_without_quorum() {
     cut_off.change(|record| {
         (record.node, record.member.id) = ("cut-off".into(), "c".into());
         (record.snapshot.revision, record.linearized) = (500, false);
-        record.life = Some("2026-01-01_000000".into());
+        record.incarnation = Some("2026-01-01_000000".into());
     });
     let found = well.latest_after(&[(&well, BACKUPS[0]), (&cut_off, BACKUPS[1])]);
     assert_eq!((found.best.revision, found.possible.len()), (900, 0));
@@ -52,7 +55,7 @@ fn latest_skips_the_first_backup_of_a_member_without_quorum() {
 fn a_compaction_that_removes_the_last_deletion_is_not_taken_for_a_loss() {
     let node = Node::new();
     node.change(|record| {
-        record.life = Some("2026-01-01_000000".into());
+        record.incarnation = Some("2026-01-01_000000".into());
         record.snapshot.revision = 101;
     });
     node.latest_after(&[(&node, BACKUPS[0])]);
@@ -72,7 +75,7 @@ impl Node {
         }
         let all = list_backups(&*store, &OffsiteFilter::default()).unwrap();
         let all: Vec<_> = all.iter().collect();
-        let identities = Identities::read(&self.path("private")).unwrap();
+        let identities = AgeIdentities::read(&self.path("private")).unwrap();
         resolve_latest(&*store, &all, Some(&identities), None)
             .unwrap()
             .unwrap()

@@ -21,7 +21,7 @@ use offsite::bucket::probe::probe;
 use offsite::catalog::backups::list_backups;
 use offsite::catalog::filter::OffsiteFilter;
 use offsite::download::backup::fetch;
-use offsite::encryption::{Identities, Recipients, generate_key_pair};
+use offsite::encryption::{AgeIdentities, AgeRecipients, generate_key_pair};
 use offsite::format::OffsiteRetention;
 use offsite::signing::ManifestSigner;
 use offsite::store::{Store, StoreSettings, StoreUrl};
@@ -111,7 +111,7 @@ impl Node {
     ) -> Result<UploadOutcome, UploadError> {
         let states = self.path("states");
         let settings = UploadSettings {
-            recipients: Some(&Recipients::read(&self.path("public")).unwrap()),
+            recipients: Some(&AgeRecipients::read(&self.path("public")).unwrap()),
             keep: self.keep,
             signer: &ManifestSigner::load_or_create(&states).unwrap(),
             logbook: String::new(),
@@ -122,7 +122,7 @@ impl Node {
 
     /// Downloads and verifies every listed backup, and returns their number.
     fn assert_all_come_back(&self, store: &dyn Store, when: &str) -> usize {
-        let identities = Identities::read(&self.path("private")).unwrap();
+        let identities = AgeIdentities::read(&self.path("private")).unwrap();
         let listed = list_backups(store, &OffsiteFilter::default()).unwrap();
         for copy in &listed {
             let to = TempDir::new().unwrap();

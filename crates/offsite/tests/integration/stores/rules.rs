@@ -4,8 +4,8 @@ use super::{BACKUPS, Node, StoreWithCredentials, open_with};
 use jiff::fmt::rfc2822::DateTimePrinter;
 use jiff::{SignedDuration, Timestamp};
 use offsite::bucket::probe::probe;
-use offsite::format::{OffsiteKey, ROOT, RetentionClass};
-use offsite::lifecycle::expiration_days;
+use offsite::format::{OffsiteObjectKey, ROOT, RetentionClass};
+use offsite::lifecycle_rules::expiration_days;
 use offsite::store::{StoreSettings, StoreUrl};
 use std::sync::{Arc, Mutex};
 use test_support::http_server::HttpServer;
@@ -163,7 +163,9 @@ fn upload_after_shorter_retention_avoids_expiring_packs() {
         store.remove(&pack.name).unwrap();
     }
     let mut old = store.list(&format!("{ROOT}/m/manifest")).unwrap();
-    old.retain(|found| found.name.parse::<OffsiteKey>().is_ok() && found.name.contains(BACKUPS[0]));
+    old.retain(|found| {
+        found.name.parse::<OffsiteObjectKey>().is_ok() && found.name.contains(BACKUPS[0])
+    });
     store.remove(&old[0].name).unwrap();
     assert_eq!(node.assert_all_come_back(&*store, "shorter"), 1);
 }

@@ -3,9 +3,11 @@
 
 use super::{BACKUPS, Node, StoreWithCredentials, open_with};
 use jiff::Timestamp;
-use offsite::bucket::credential_audit::{CredentialAudit, PermissionOutcome, WorstCaseDamage};
-use offsite::bucket::probe::{ProbeReport, probe};
-use offsite::bucket::protection::protection;
+use offsite::bucket::credential_audit::{
+    CredentialAudit, PermissionTestResult, StolenCredentialImpact,
+};
+use offsite::bucket::hardening_advice::protection;
+use offsite::bucket::probe::{StoreProbeReport, probe};
 use offsite::store::{StoreSettings, StoreUrl};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -21,24 +23,24 @@ use test_support::store_programs::is_used;
 
 fn probe_in(place: &str, settings: &[(&str, String)]) -> (StoreWithCredentials, CredentialAudit) {
     let store = open_with(place, settings, StoreSettings::default());
-    let ProbeReport { findings, theft } = probe(&*store);
+    let StoreProbeReport { findings, audit } = probe(&*store);
     for finding in findings {
         assert!(finding.is_usable, "{}: {}", finding.check, finding.result);
     }
-    (store, theft.unwrap())
+    (store, audit.unwrap())
 }
 
 /// Runs the printed commands against stub programs, and returns each one's flags and values.
 fn run_as_printed(
     place: &str,
     store: &StoreWithCredentials,
-    theft: &CredentialAudit,
+    audit: &CredentialAudit,
 ) -> Vec<BTreeMap<String, String>> {
     let place: StoreUrl = place.parse().unwrap();
     let steps = protection(
         &place,
         store.server_software().as_deref(),
-        theft,
+        audit,
         Timestamp::now(),
     );
     let programs = TempDir::new().unwrap();
@@ -71,15 +73,15 @@ fn stolen_key_can_destroy_backups_in_an_unversioned_bucket() {
     let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
-    let (_, theft) = probe_in(&format!("s3://{PLAIN_BUCKET}/etcd"), &server.client_env());
+    let (_, audit) = probe_in(&format!("s3://{PLAIN_BUCKET}/etcd"), &server.client_env());
     let expected = CredentialAudit {
-        overwrites: PermissionOutcome::Possible,
-        removes: PermissionOutcome::Possible,
+        overwrites: PermissionTestResult::Allowed,
+        removes: PermissionTestResult::Allowed,
         removes_versions: None,
-        ends_locks: None,
+        bypasses_locks: None,
     };
-    assert_eq!(theft, expected);
-    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
+    assert_eq!(audit, expected);
+    assert_eq!(audit.worst_case(), StolenCredentialImpact::Destroyed);
     assert_eq!(server.versions(PLAIN_BUCKET), []);
 }
 
@@ -89,15 +91,15 @@ fn versioning_does_not_help_if_versions_can_be_deleted() {
     let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
-    let (_, theft) = probe_in(&format!("s3://{BUCKET}"), &server.client_env());
+    let (_, audit) = probe_in(&format!("s3://{BUCKET}"), &server.client_env());
     let expected = CredentialAudit {
-        overwrites: PermissionOutcome::Possible,
-        removes: PermissionOutcome::Possible,
-        removes_versions: Some(PermissionOutcome::Possible),
-        ends_locks: Some(PermissionOutcome::Possible),
+        overwrites: PermissionTestResult::Allowed,
+        removes: PermissionTestResult::Allowed,
+        removes_versions: Some(PermissionTestResult::Allowed),
+        bypasses_locks: Some(PermissionTestResult::Allowed),
     };
-    assert_eq!(theft, expected);
-    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
+    assert_eq!(audit, expected);
+    assert_eq!(audit.worst_case(), StolenCredentialImpact::Destroyed);
     assert_eq!(server.versions(BUCKET), []);
 }
 
@@ -113,27 +115,31 @@ fn printed_permissions_allow_uploads_but_not_destruction() {
     };
     // The prefix has characters that need URL encoding, and one that needs shell quoting.
     let place = format!("s3://{BUCKET}/köln's/~etcd");
-    let (store, theft) = probe_in(&place, &server.client_env());
+    let (store, audit) = probe_in(&place, &server.client_env());
     if is_used("minio") {
         let place = place.parse().unwrap();
         let steps = protection(
             &place,
             store.server_software().as_deref(),
-            &theft,
+            &audit,
             Timestamp::now(),
         );
         let commands: Vec<_> = steps.into_iter().flat_map(|step| step.commands).collect();
         server.run_with_mc(&commands);
     } else {
-        let printed = run_as_printed(&place, &store, &theft);
+        let printed = run_as_printed(&place, &store, &audit);
         assert_eq!(printed[0]["--bucket"], BUCKET);
         let policy = printed[0]["--policy"].replace("\"USER\"", &format!("{:?}", USER.0));
         server.admin_request(&format!("PUT /{BUCKET}?policy"), &[], &policy);
     }
 
-    let (store, theft) = probe_in(&place, &server.client_env_for(USER));
-    assert_eq!(theft.worst_case(), WorstCaseDamage::Hidden, "{theft:?}");
-    assert_eq!(theft.removes_versions, Some(PermissionOutcome::Refused));
+    let (store, audit) = probe_in(&place, &server.client_env_for(USER));
+    assert_eq!(
+        audit.worst_case(),
+        StolenCredentialImpact::Hidden,
+        "{audit:?}"
+    );
+    assert_eq!(audit.removes_versions, Some(PermissionTestResult::Denied));
     assert!(!node.copy(BACKUPS[0], &*store).unwrap().existed);
     assert!(!node.copy(BACKUPS[1], &*store).unwrap().existed);
     let (administrator, _) = probe_in(&place, &server.client_env());
@@ -211,17 +217,21 @@ fn printed_aws_policies_prevent_overwrites_and_deletes() {
     let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", amazon.address)));
     let place = format!("s3://{PLAIN_BUCKET}/etcd");
-    let (store, theft) = probe_in(&place, &settings);
-    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
+    let (store, audit) = probe_in(&place, &settings);
+    assert_eq!(audit.worst_case(), StolenCredentialImpact::Destroyed);
 
-    let printed = run_as_printed(&place, &store, &theft);
+    let printed = run_as_printed(&place, &store, &audit);
     let written = |flag: &str| {
         let policy = printed.iter().find_map(|flags| flags.get(flag));
         serde_json::from_str(policy.unwrap()).unwrap()
     };
     *policies.lock().unwrap() = vec![written("--policy"), written("--policy-document")];
-    let (store, theft) = probe_in(&place, &settings);
-    assert_eq!(theft.worst_case(), WorstCaseDamage::None, "{theft:?}");
+    let (store, audit) = probe_in(&place, &settings);
+    assert_eq!(
+        audit.worst_case(),
+        StolenCredentialImpact::None,
+        "{audit:?}"
+    );
     node.copy(BACKUPS[0], &*store).unwrap();
 
     // The bucket policy prevents overwrites even without the user's policy.
@@ -229,6 +239,6 @@ fn printed_aws_policies_prevent_overwrites_and_deletes() {
     let anything = serde_json::json!({"Effect": "Allow", "Action": ["s3:PutObject", "s3:ListBucket"], "Resource": "*"});
     let anything = serde_json::json!({"Statement": [anything]});
     policies.lock().unwrap().push(anything);
-    let (_, theft) = probe_in(&place, &settings);
-    assert_eq!(theft.overwrites, PermissionOutcome::Refused);
+    let (_, audit) = probe_in(&place, &settings);
+    assert_eq!(audit.overwrites, PermissionTestResult::Denied);
 }

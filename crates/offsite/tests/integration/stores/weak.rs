@@ -3,7 +3,9 @@
 use super::broken::FailingStoreWrapper;
 use super::open;
 use offsite::catalog::filter::OffsiteFilter;
-use offsite::format::{Lineage, LineageId, OffsiteKey, OffsiteObjectKind, RetentionClass};
+use offsite::format::{
+    OffsiteObjectKey, OffsiteObjectKind, RetentionClass, UploadLineage, UploadLineageId,
+};
 use offsite::prune::prune;
 use offsite::store::{PutOutcome, Store, StoreSettings, StoreUrl};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -90,9 +92,9 @@ fn prune_continues_after_a_refusal_and_keeps_needed_packs() {
     let url: StoreUrl = url.parse().unwrap();
     let store = url.open(&StoreSettings::default()).unwrap();
     let put = |node: &str, expires: &str, kind: OffsiteObjectKind| {
-        let key = OffsiteKey {
+        let key = OffsiteObjectKey {
             class: RetentionClass::Hour,
-            holder: Lineage::new(1, node, LineageId(1)),
+            lineage: UploadLineage::new(1, node, UploadLineageId(1)),
             expires: expires.parse().unwrap(),
             kind,
             encrypted: true,
@@ -143,9 +145,9 @@ fn protected_cluster_does_not_block_pruning_of_others() {
     let url: StoreUrl = url.parse().unwrap();
     let store = url.open(&StoreSettings::default()).unwrap();
     let put = |cluster: u64, expires: &str, kind: OffsiteObjectKind| {
-        let key = OffsiteKey {
+        let key = OffsiteObjectKey {
             class: RetentionClass::Hour,
-            holder: Lineage::new(cluster, "a", LineageId(1)),
+            lineage: UploadLineage::new(cluster, "a", UploadLineageId(1)),
             expires: expires.parse().unwrap(),
             kind,
             encrypted: true,

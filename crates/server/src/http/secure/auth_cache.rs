@@ -3,7 +3,7 @@
 //! Only the hash of each token is stored. The TTLs match those of controller-runtime
 //! (`pkg/metrics/filters/filters.go`).
 
-use cluster_client::metrics_access::MetricsAccess;
+use cluster_client::metrics_access::MetricsAuthDecision;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ pub(super) struct AuthCache(Vec<CachedDecision>);
 #[derive(Debug)]
 struct CachedDecision {
     token: [u8; SHA256_OUTPUT_LEN],
-    access: MetricsAccess,
+    access: MetricsAuthDecision,
     until: Instant,
 }
 
@@ -29,29 +29,29 @@ fn hash_token(token: &str) -> [u8; SHA256_OUTPUT_LEN] {
 }
 
 impl AuthCache {
-    pub(super) fn get(&self, token: &str, now: Instant) -> Option<MetricsAccess> {
+    pub(super) fn get(&self, token: &str, now: Instant) -> Option<MetricsAuthDecision> {
         let token = hash_token(token);
-        let mut valid = self.0.iter().filter(|answer| now < answer.until);
-        let answer = valid.find(|answer| answer.token == token)?;
-        Some(answer.access)
+        let mut valid = self.0.iter().filter(|entry| now < entry.until);
+        let entry = valid.find(|entry| entry.token == token)?;
+        Some(entry.access)
     }
 
-    pub(super) fn insert(&mut self, token: &str, access: MetricsAccess, now: Instant) {
+    pub(super) fn insert(&mut self, token: &str, access: MetricsAuthDecision, now: Instant) {
         let token = hash_token(token);
         self.0
-            .retain(|answer| now < answer.until && answer.token != token);
+            .retain(|entry| now < entry.until && entry.token != token);
         if self.0.len() >= MAX_ENTRIES {
             // Evict denials first, so that invalid tokens cannot displace a valid one.
-            let next = self.0.iter().enumerate();
-            let next =
-                next.min_by_key(|(_, old)| (old.access == MetricsAccess::Allowed, old.until));
-            if let Some((place, _)) = next {
-                self.0.swap_remove(place);
+            let victim = self.0.iter().enumerate();
+            let victim = victim
+                .min_by_key(|(_, old)| (old.access == MetricsAuthDecision::Allowed, old.until));
+            if let Some((index, _)) = victim {
+                self.0.swap_remove(index);
             }
         }
         let valid_for = match access {
-            MetricsAccess::Allowed => ALLOW_TTL,
-            MetricsAccess::Forbidden | MetricsAccess::Unauthorized => DENY_TTL,
+            MetricsAuthDecision::Allowed => ALLOW_TTL,
+            MetricsAuthDecision::Forbidden | MetricsAuthDecision::Unauthorized => DENY_TTL,
         };
         self.0.push(CachedDecision {
             token,
@@ -68,32 +68,41 @@ mod tests {
     #[test]
     fn entries_expire_after_their_ttl() {
         let (mut known, now) = (AuthCache::default(), Instant::now());
-        known.insert("prometheus", MetricsAccess::Allowed, now);
-        known.insert("tenant", MetricsAccess::Forbidden, now);
+        known.insert("prometheus", MetricsAuthDecision::Allowed, now);
+        known.insert("tenant", MetricsAuthDecision::Forbidden, now);
         let after = |seconds| now + Duration::from_secs(seconds);
         assert_eq!(
             known.get("prometheus", after(59)),
-            Some(MetricsAccess::Allowed)
+            Some(MetricsAuthDecision::Allowed)
         );
         assert_eq!(known.get("prometheus", after(60)), None);
         assert_eq!(
             known.get("tenant", after(29)),
-            Some(MetricsAccess::Forbidden)
+            Some(MetricsAuthDecision::Forbidden)
         );
         assert_eq!(known.get("tenant", after(30)), None);
-        known.insert("tenant", MetricsAccess::Allowed, after(10));
-        assert_eq!(known.get("tenant", after(11)), Some(MetricsAccess::Allowed));
+        known.insert("tenant", MetricsAuthDecision::Allowed, after(10));
+        assert_eq!(
+            known.get("tenant", after(11)),
+            Some(MetricsAuthDecision::Allowed)
+        );
     }
 
     #[test]
     fn invalid_tokens_do_not_grow_cache_or_evict_valid_token() {
         let (mut known, now) = (AuthCache::default(), Instant::now());
-        known.insert("prometheus", MetricsAccess::Allowed, now);
+        known.insert("prometheus", MetricsAuthDecision::Allowed, now);
         for number in 0..1000 {
-            known.insert(&number.to_string(), MetricsAccess::Unauthorized, now);
+            known.insert(&number.to_string(), MetricsAuthDecision::Unauthorized, now);
         }
         assert_eq!(known.0.len(), MAX_ENTRIES);
-        assert_eq!(known.get("prometheus", now), Some(MetricsAccess::Allowed));
-        assert_eq!(known.get("999", now), Some(MetricsAccess::Unauthorized));
+        assert_eq!(
+            known.get("prometheus", now),
+            Some(MetricsAuthDecision::Allowed)
+        );
+        assert_eq!(
+            known.get("999", now),
+            Some(MetricsAuthDecision::Unauthorized)
+        );
     }
 }

@@ -21,7 +21,7 @@ const SELF_SIGNED_NAME: &str = "etcd-lifeboat";
 
 /// Paths to a PEM-encoded certificate and its private key.
 #[derive(Debug, Clone)]
-pub struct CertificateFiles {
+pub struct MetricsCertFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
@@ -46,14 +46,14 @@ impl ReloadableCertificate {
 
     /// Loads the certificate from `files` and reloads it whenever it changes. Keeps the current
     /// certificate while the files are missing or invalid.
-    pub(super) async fn watch_files(&self, files: CertificateFiles) {
+    pub(super) async fn watch_files(&self, files: MetricsCertFiles) {
         let disk = DiskWatchdog::default();
-        let (mut taken, mut reported) = (None, String::new());
+        let (mut current, mut reported) = (None, String::new());
         loop {
-            let of = files.clone();
-            let read = disk.run("reading the metrics certificate", move || read(&of));
-            let read = read.await.map_err(|hangs| hangs.to_string()).flatten();
-            let installed = self.install_if_changed(read, &mut taken);
+            let paths = files.clone();
+            let read = disk.run("reading the metrics certificate", move || read(&paths));
+            let read = read.await.map_err(|error| error.to_string()).flatten();
+            let installed = self.install_if_changed(read, &mut current);
             let problem = installed.err().unwrap_or_default();
             if !problem.is_empty() && problem != reported {
                 tracing::warn!(
@@ -67,19 +67,19 @@ impl ReloadableCertificate {
         }
     }
 
-    /// Installs the certificate in `read` if it differs from `taken`, the one last installed.
+    /// Installs the certificate in `read` if it differs from `current`, the one last installed.
     fn install_if_changed(
         &self,
         read: Result<Option<PemPair>, String>,
-        taken: &mut Option<PemPair>,
+        current: &mut Option<PemPair>,
     ) -> Result<(), String> {
         let Some(new) = read? else {
             return Ok(());
         };
-        if taken.as_ref() != Some(&new) {
+        if current.as_ref() != Some(&new) {
             let config = new.config()?;
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = config;
-            *taken = Some(new);
+            *current = Some(new);
             tracing::info!("loaded a new metrics certificate");
         }
         Ok(())
@@ -93,7 +93,7 @@ struct PemPair {
 }
 
 /// Returns `None` if the certificate does not exist. Its Secret is optional and may appear later.
-fn read(files: &CertificateFiles) -> Result<Option<PemPair>, String> {
+fn read(files: &MetricsCertFiles) -> Result<Option<PemPair>, String> {
     let read = |path: &Path| {
         read_small(path, MAX_BYTES).map_err(|error| format!("{}: {error}", path.display()))
     };
@@ -183,10 +183,10 @@ mod tests {
     #[test]
     fn reloads_valid_certificates_and_rejects_invalid_ones() {
         let certificate = ReloadableCertificate::self_signed().unwrap();
-        let (first, second, mut taken) = (pem(), pem(), None);
+        let (first, second, mut current) = (pem(), pem(), None);
         assert!(!is_served(&certificate, &first));
         certificate
-            .install_if_changed(Ok(None), &mut taken)
+            .install_if_changed(Ok(None), &mut current)
             .unwrap();
         for new in [&first, &second] {
             let read = PemPair {
@@ -194,7 +194,7 @@ mod tests {
                 key: new.key.clone(),
             };
             certificate
-                .install_if_changed(Ok(Some(read)), &mut taken)
+                .install_if_changed(Ok(Some(read)), &mut current)
                 .unwrap();
             assert!(is_served(&certificate, new));
         }
@@ -209,7 +209,7 @@ mod tests {
             };
             assert!(
                 certificate
-                    .install_if_changed(Ok(Some(wrong)), &mut taken)
+                    .install_if_changed(Ok(Some(wrong)), &mut current)
                     .is_err()
             );
         }

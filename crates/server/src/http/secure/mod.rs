@@ -9,10 +9,10 @@ mod certificate;
 
 use crate::http::listener::{self, Endpoints, metrics, text_response};
 use auth_cache::AuthCache;
-pub use certificate::CertificateFiles;
+pub use certificate::MetricsCertFiles;
 use certificate::ReloadableCertificate;
 use cluster_client::api_error_message;
-use cluster_client::metrics_access::{METRICS_PATH, MetricsAccess, review_access};
+use cluster_client::metrics_access::{METRICS_PATH, MetricsAuthDecision, review_access};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::AUTHORIZATION;
@@ -42,17 +42,17 @@ const BUFFER_BYTES: usize = 32 << 10;
 
 /// The address and certificate of the HTTPS metrics endpoint.
 #[derive(Clone)]
-pub struct SecureListenerConfig {
+pub struct MetricsTlsConfig {
     pub address: SocketAddr,
     /// `None` selects a self-signed certificate.
-    pub files: Option<CertificateFiles>,
+    pub files: Option<MetricsCertFiles>,
 }
 
 /// Serves requests until the process exits.
 pub(crate) async fn serve(
-    secure: SecureListenerConfig,
+    secure: MetricsTlsConfig,
     client: Client,
-    answers: Arc<impl Endpoints>,
+    endpoints: Arc<impl Endpoints>,
 ) {
     let certificate = match ReloadableCertificate::self_signed() {
         Ok(certificate) => Arc::new(certificate),
@@ -69,26 +69,26 @@ pub(crate) async fn serve(
         tokio::spawn(async move { certificate.watch_files(files).await });
     }
     let listener = listener::bind(secure.address, "--secure-listen-address").await;
-    let listens_on = listener.local_addr().unwrap_or(secure.address);
-    tracing::info!("serving metrics on https://{listens_on}{METRICS_PATH}");
-    let door = Arc::new(Authorizer {
+    let bound = listener.local_addr().unwrap_or(secure.address);
+    tracing::info!("serving metrics on https://{bound}{METRICS_PATH}");
+    let authorizer = Arc::new(Authorizer {
         client,
-        known: Mutex::default(),
+        cache: Mutex::default(),
         is_failing: AtomicBool::new(false),
     });
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(place) = places.clone().acquire_owned().await else {
+        let Ok(permit) = connections.clone().acquire_owned().await else {
             return;
         };
         if let Ok((stream, _)) = listener.accept().await {
-            let (certificate, door) = (certificate.clone(), door.clone());
-            let answers = answers.clone();
+            let (certificate, authorizer) = (certificate.clone(), authorizer.clone());
+            let endpoints = endpoints.clone();
             tokio::spawn(async move {
-                let serving = serve_one(stream, &certificate, &door, &*answers);
+                let serving = serve_one(stream, &certificate, &authorizer, &*endpoints);
                 // An error affects only this client.
                 let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serving).await;
-                drop(place);
+                drop(permit);
             });
         }
         tokio::time::sleep(ACCEPT_INTERVAL).await;
@@ -98,49 +98,49 @@ pub(crate) async fn serve(
 async fn serve_one(
     stream: TcpStream,
     certificate: &ReloadableCertificate,
-    door: &Authorizer,
-    answers: &impl Endpoints,
+    authorizer: &Authorizer,
+    endpoints: &impl Endpoints,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let stream = TlsAcceptor::from(certificate.current())
         .accept(stream)
         .await?;
-    let answer = service_fn(async |request| {
-        Ok::<_, Infallible>(handle_request(&request, door, answers).await)
+    let service = service_fn(async |request| {
+        Ok::<_, Infallible>(handle_request(&request, authorizer, endpoints).await)
     });
     http1::Builder::new()
         .timer(TokioTimer::new())
         .keep_alive(false)
         .max_buf_size(BUFFER_BYTES)
-        .serve_connection(TokioIo::new(stream), answer)
+        .serve_connection(TokioIo::new(stream), service)
         .await?;
     Ok(())
 }
 
 async fn handle_request(
     request: &Request<Incoming>,
-    door: &Authorizer,
-    answers: &impl Endpoints,
+    authorizer: &Authorizer,
+    endpoints: &impl Endpoints,
 ) -> Response<Full<Bytes>> {
     if request.uri().path() != METRICS_PATH {
         return text_response(StatusCode::NOT_FOUND, "not found: use /metrics\n".into());
     }
     if request.method() != Method::GET {
-        let only = "only GET is allowed\n";
-        return text_response(StatusCode::METHOD_NOT_ALLOWED, only.into());
+        let message = "only GET is allowed\n";
+        return text_response(StatusCode::METHOD_NOT_ALLOWED, message.into());
     }
     let access = match bearer_token(request) {
-        Some(token) => door.authorize(token).await,
-        None => Ok(MetricsAccess::Unauthorized),
+        Some(token) => authorizer.authorize(token).await,
+        None => Ok(MetricsAuthDecision::Unauthorized),
     };
     match access {
-        Ok(MetricsAccess::Allowed) => metrics(answers),
-        Ok(MetricsAccess::Forbidden) => text_response(
+        Ok(MetricsAuthDecision::Allowed) => metrics(endpoints),
+        Ok(MetricsAuthDecision::Forbidden) => text_response(
             StatusCode::FORBIDDEN,
             "forbidden: this user needs a ClusterRole that grants get on the nonResourceURL \
              /metrics\n"
                 .into(),
         ),
-        Ok(MetricsAccess::Unauthorized) => text_response(
+        Ok(MetricsAuthDecision::Unauthorized) => text_response(
             StatusCode::UNAUTHORIZED,
             "unauthorized: send a valid bearer token\n".into(),
         ),
@@ -163,22 +163,22 @@ fn bearer_token(request: &Request<Incoming>) -> Option<&str> {
 /// Authorizes bearer tokens with the API server and caches the results.
 struct Authorizer {
     client: Client,
-    known: Mutex<AuthCache>,
+    cache: Mutex<AuthCache>,
     /// Whether the last review failed. Only the first of consecutive failures is logged, because a
     /// client can trigger any number of them.
     is_failing: AtomicBool,
 }
 
 impl Authorizer {
-    async fn authorize(&self, token: &str) -> Result<MetricsAccess, ()> {
-        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(access) = known().get(token, Instant::now()) {
+    async fn authorize(&self, token: &str) -> Result<MetricsAuthDecision, ()> {
+        let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(access) = cache().get(token, Instant::now()) {
             return Ok(access);
         }
         let reviewing = review_access(&self.client, token);
         let problem = match tokio::time::timeout(REVIEW_TIMEOUT, reviewing).await {
             Ok(Ok(access)) => {
-                known().insert(token, access, Instant::now());
+                cache().insert(token, access, Instant::now());
                 self.is_failing.store(false, Ordering::Relaxed);
                 return Ok(access);
             }

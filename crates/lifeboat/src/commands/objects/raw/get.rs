@@ -1,19 +1,19 @@
 //! Implements `etcd-lifeboat get --raw`.
 
-use super::select::{describe_key_range, open_key_state, parse_point_in_time};
-use super::text::{JsonArray, base64, escape_bytes};
+use super::key_selection::{describe_key_range, open_key_state, parse_point_in_time};
+use super::key_value_format::{JsonArray, base64, escape_bytes};
 use crate::cli::{exit_code, output};
-use crate::commands::objects::print::ObjectFormat;
+use crate::commands::objects::object_output::ObjectFormat;
 use crate::commands::objects::selector_args::{HistorySourceArgs, PointInTimeArgs};
 use anyhow::ensure;
-use queries::raw::KeyRange;
+use queries::raw_keys::KeyRange;
 use serde_json::json;
 use std::io::Write;
 
 pub(crate) fn run(
     keys: &KeyRange,
-    when: &PointInTimeArgs,
-    place: &HistorySourceArgs,
+    point: &PointInTimeArgs,
+    input: &HistorySourceArgs,
     (format, is_value_only): (&ObjectFormat, bool),
 ) -> anyhow::Result<u8> {
     ensure!(
@@ -23,26 +23,26 @@ pub(crate) fn run(
         ),
         "with --raw, --output must be table, name or json"
     );
-    let from = place.from.as_deref().map(|from| (from, &place.source));
+    let from = input.from.as_deref().map(|from| (from, &input.source));
     let (state, _download) =
-        open_key_state(keys, parse_point_in_time(when)?, &place.backup_path, from)?;
+        open_key_state(keys, parse_point_in_time(point)?, &input.backup_path, from)?;
     let (mut array, mut count) = (JsonArray::default(), 0u64);
-    let uncertain = state.each(keys, &mut |one| {
+    let uncertain = state.each(keys, &mut |entry| {
         count += 1;
         match format {
-            _ if is_value_only => std::io::stdout().write_all(one.value)?,
+            _ if is_value_only => std::io::stdout().write_all(entry.value)?,
             ObjectFormat::Json => array.print(&json!({
-                "key": base64(one.key),
-                "value": base64(one.value),
-                "mod_revision": one.revision,
-                "version": one.version,
-                "lease": one.lease,
+                "key": base64(entry.key),
+                "value": base64(entry.value),
+                "mod_revision": entry.revision,
+                "version": entry.version,
+                "lease": entry.lease,
             })),
-            ObjectFormat::Name => output::print(&format!("{}\n", escape_bytes(one.key))),
+            ObjectFormat::Name => output::print(&format!("{}\n", escape_bytes(entry.key))),
             _ => output::print(&format!(
                 "{}\n{}\n",
-                escape_bytes(one.key),
-                escape_bytes(one.value)
+                escape_bytes(entry.key),
+                escape_bytes(entry.value)
             )),
         }
         anyhow::Ok(())

@@ -1,11 +1,11 @@
 //! Implements `etcd-lifeboat history --raw`.
 
-use super::text::{JsonArray, base64, escape_bytes};
+use super::key_value_format::{JsonArray, base64, escape_bytes};
 use crate::cli::{exit_code, output};
-use crate::commands::objects::history_table::HistoryFormat;
-use crate::commands::objects::print::warning_printer;
+use crate::commands::objects::history_output::HistoryFormat;
+use crate::commands::objects::object_output::warning_printer;
 use jiff::Timestamp;
-use queries::raw::{KeyLog, KeyLogEntry, KeyRange};
+use queries::raw_keys::{KeyLog, KeyLogEntry, KeyRange};
 use serde_json::{Value, json};
 use std::path::Path;
 use text::time::format_local;
@@ -18,13 +18,19 @@ pub(crate) struct KeyLogOptions {
 }
 
 /// Prints the changes, most recent first.
-pub(crate) fn run(keys: &KeyRange, root: &Path, how: &KeyLogOptions) -> anyhow::Result<u8> {
-    let mut log = KeyLog::open(root, keys, how.since, how.has_values, &warning_printer())?;
-    let is_json = !matches!(how.format, HistoryFormat::Table);
+pub(crate) fn run(keys: &KeyRange, root: &Path, options: &KeyLogOptions) -> anyhow::Result<u8> {
+    let mut log = KeyLog::open(
+        root,
+        keys,
+        options.since,
+        options.has_values,
+        &warning_printer(),
+    )?;
+    let is_json = !matches!(options.format, HistoryFormat::Table);
     let (mut array, mut count) = (JsonArray::default(), 0u64);
     while let Some(change) = log.next_change()? {
         count += 1;
-        if count > how.limit.into() {
+        if count > options.limit.into() {
             continue;
         }
         if is_json {
@@ -37,7 +43,7 @@ pub(crate) fn run(keys: &KeyRange, root: &Path, how: &KeyLogOptions) -> anyhow::
         array.finish();
     }
     let (first, last) = (format_local(log.period.0), format_local(log.period.1));
-    let shown = count.min(how.limit.into());
+    let shown = count.min(options.limit.into());
     output::note(&format!(
         "showing {shown} of {count} changes from {first} to {last}"
     ));
@@ -71,7 +77,7 @@ fn change_to_json(change: &KeyLogEntry<'_>) -> Value {
 }
 
 fn format_change(change: &KeyLogEntry<'_>) -> String {
-    let (what, value) = (change_kind(change), change.value);
+    let (kind, value) = (change_kind(change), change.value);
     let at = change
         .at
         .map_or_else(|| "unknown time".into(), format_local);
@@ -82,5 +88,5 @@ fn format_change(change: &KeyLogEntry<'_>) -> String {
     };
     let value = value.map_or_else(String::new, |value| format!("  {}\n", escape_bytes(value)));
     let (revision, key) = (change.revision, escape_bytes(change.key));
-    format!("{before}{at}  revision {revision}  {what}  {key}\n{value}")
+    format!("{before}{at}  revision {revision}  {kind}  {key}\n{value}")
 }

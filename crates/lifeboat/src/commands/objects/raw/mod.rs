@@ -5,6 +5,6 @@
 pub(crate) mod diff;
 pub(crate) mod get;
 pub(crate) mod key_history;
+pub(crate) mod key_selection;
+mod key_value_format;
 pub(crate) mod restore_keys;
-pub(crate) mod select;
-mod text;

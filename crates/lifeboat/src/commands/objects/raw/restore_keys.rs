@@ -1,19 +1,19 @@
 //! Implements `etcd-lifeboat restore-keys`.
 
-use super::select::{describe_key_range, key_range, open_key_state, parse_point_in_time};
-use super::text::escape_bytes;
+use super::key_selection::{describe_key_range, key_range, open_key_state, parse_point_in_time};
+use super::key_value_format::escape_bytes;
+use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::SourceArgs;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output;
 use crate::cli::prompt::Confirmation;
-use crate::cli::runtime::runtime;
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{Context, ensure};
 use disk::scratch_file::ScratchDir;
 use etcd_client::MemberClient;
-use etcd_file::sorter::Sorter;
-use kubernetes_objects::selection::{DEFAULT_KEY_ROOTS, infer_root};
+use etcd_file::external_sort::ExternalSorter;
+use kubernetes_objects::object_selection::{DEFAULT_KEY_ROOTS, infer_root};
 use policy::metadata::{ON_DEMAND, Trigger};
 use repository::directory::DEFAULT_ROOT;
 use state_view::PastKeyValue;
@@ -46,7 +46,7 @@ pub(crate) struct Args {
     #[arg(long)]
     prefix: bool,
     #[command(flatten)]
-    when: PointInTimeArgs,
+    point: PointInTimeArgs,
     /// Restore from this source: a backup name, `latest`, a snapshot file, or an off-site URL
     #[arg(long, value_name = "SOURCE")]
     from: Option<OsString>,
@@ -109,7 +109,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let from = args.from.as_deref().map(|from| (from, &args.download));
     let (state, _download) = open_key_state(
         &keys,
-        parse_point_in_time(&args.when)?,
+        parse_point_in_time(&args.point)?,
         &args.backup_path,
         from,
     )?;
@@ -123,7 +123,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let etcd = connect()?;
 
     let scratch = ScratchDir::new(&args.backup_path);
-    let mut writes = Sorter::keep_all(&scratch);
+    let mut writes = ExternalSorter::keep_all(&scratch);
     let (mut counts, mut rows) = (BTreeMap::<KeyAction, u64>::new(), Vec::new());
     let uncertain = state.each(&keys, &mut |past| {
         ensure!(
@@ -143,8 +143,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             rows.push([escape_bytes(past.key), action.label().into()]);
         }
         if matches!(action, KeyAction::Create | KeyAction::Overwrite) {
-            let seen = live.map_or(0, |live| live.mod_revision).to_be_bytes();
-            writes.push(past.key, &[&seen, past.value].concat())?;
+            let revision = live.map_or(0, |live| live.mod_revision).to_be_bytes();
+            writes.push(past.key, &[&revision, past.value].concat())?;
         }
         Ok(())
     })?;
@@ -170,10 +170,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     // Reconnect, because the auth token may have expired during the prompt.
     let (etcd, mut writes, mut done) = (connect()?, writes.finish()?, 0u64);
     while let Some((key, write)) = writes.next()? {
-        let (seen, value) = write
+        let (revision, value) = write
             .split_first_chunk()
             .context("a temporary file is corrupt")?;
-        let put = runtime.block_on(etcd.put_if_unchanged(key, value, i64::from_be_bytes(*seen)));
+        let put =
+            runtime.block_on(etcd.put_if_unchanged(key, value, i64::from_be_bytes(*revision)));
         let failed = || {
             format!(
                 "restore failed after writing {done} of {planned} keys (rerun the command to \

@@ -68,7 +68,7 @@ fn operator_tolerates_an_unparsable_node_and_a_late_api_server() {
 }
 
 #[test]
-#[ignore = "a long story"]
+#[ignore = "long-running end-to-end scenario"]
 fn deleting_backups_or_status_does_not_make_a_node_fresh() {
     let Some(mut cluster) = cluster(3, None) else {
         return;

@@ -8,7 +8,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::api::{
     Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams,
 };
-use platform::NodeLayout;
+use platform::NodeFileLayout;
 use serde_json::{Value, json};
 use std::process::Command;
 use test_support::kubernetes::cluster::client_from_kubeconfig;
@@ -200,7 +200,7 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
 fn create_every_workload(cluster: &OperatorCluster, directory: &str) -> Vec<Value> {
     local_volumes(cluster, "local");
     // Without a role label, these nodes get a DaemonSet but no pods.
-    let mut objects: Vec<_> = NodeLayout::all()
+    let mut objects: Vec<_> = NodeFileLayout::all()
         .map(|layout| format!("{{apiVersion: v1, kind: Node, metadata: {{name: {layout}, labels: {{lifeboat.etcd.io/node-layout: {layout}}}}}}}"))
         .collect();
     objects.extend([
@@ -234,7 +234,7 @@ fn create_every_workload(cluster: &OperatorCluster, directory: &str) -> Vec<Valu
         let kinds = "daemonsets,statefulsets,cronjobs";
         let listed = get(cluster, &["-n", "etcd-lifeboat", kinds])?;
         let items = listed["items"].as_array()?;
-        (items.len() == NodeLayout::all().count() + 3).then(|| items.clone())
+        (items.len() == NodeFileLayout::all().count() + 3).then(|| items.clone())
     }));
     workloads
 }

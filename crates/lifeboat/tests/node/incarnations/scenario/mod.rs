@@ -13,7 +13,7 @@ use crate::support::node::on_disk::snapshot;
 use crate::support::node::restore::take_into_log;
 use crate::support::node::{backup_command, command, text, told, wait_until};
 use ground_truth::{GroundTruth, ObservationLog, State};
-use repository::change_log::{ChangeLog, SnapshotOrigin, taken_at};
+use repository::change_log::{ChangeLog, SnapshotClusterAndTime, taken_at};
 use repository::directory::Repository;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -107,7 +107,7 @@ impl ClusterScenario {
 
     /// Writes the namespace that the API server creates in an empty etcd.
     fn install_kubernetes(&mut self) {
-        let uid = format!("uid-{}", self.truth.now().life);
+        let uid = format!("uid-{}", self.truth.now().incarnation);
         let client = self.server.client();
         client.put(b"/registry/namespaces/kube-system", &namespace(&uid));
         self.step("Kubernetes is installed");
@@ -198,7 +198,7 @@ impl ClusterScenario {
         let entries = opened.entries().unwrap();
         let newest = entries.iter().max_by_key(|entry| &entry.name).unwrap();
         let record = newest.metadata().unwrap();
-        let reading = SnapshotOrigin {
+        let reading = SnapshotClusterAndTime {
             cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap(),
             at: taken_at(record),
         };
@@ -222,7 +222,7 @@ impl ClusterScenario {
         self.later(1);
         let status = ["endpoint", "status", "-w", "json"];
         let status: Value = serde_json::from_str(&self.server.etcdctl_ok(&status)).unwrap();
-        let reading = SnapshotOrigin {
+        let reading = SnapshotClusterAndTime {
             cluster_id: status[0]["Status"]["header"]["cluster_id"]
                 .as_u64()
                 .unwrap(),
@@ -341,15 +341,15 @@ impl ClusterScenario {
     /// Switches queries and backups to the other node, which joins the cluster on the first call.
     /// No new incarnation can be started after that.
     pub(crate) fn on_other_node(&mut self) {
-        let (other, looks) = self.other.take().unwrap_or_else(|| {
+        let (other, observations) = self.other.take().unwrap_or_else(|| {
             let learner = TestEtcd::start_learner(&self.server);
             self.server.promote(&learner);
             std::fs::create_dir(self.dir.path().join("backups-of-other")).unwrap();
             (learner, ObservationLog::new())
         });
         let own = std::mem::replace(&mut self.server, other);
-        let own_looks = std::mem::replace(&mut self.truth.looks, looks);
-        self.other = Some((own, own_looks));
+        let own_observations = std::mem::replace(&mut self.truth.observations, observations);
+        self.other = Some((own, own_observations));
         self.is_on_other = !self.is_on_other;
         self.step("on the other node");
     }

@@ -14,7 +14,7 @@ pub(crate) enum Step {
     Later(i64),
     ReplaceMember,
     CopyDataDir,
-    NewLife(IncarnationStart, u64),
+    NewIncarnation(IncarnationStart, u64),
 }
 
 /// The way in which a new incarnation starts.
@@ -57,14 +57,14 @@ impl Random {
 }
 
 /// Generates the history for `seed`, starting incarnations only in the given ways.
-pub(crate) fn history(seed: u64, new_lives: &[IncarnationStart]) -> Vec<Step> {
+pub(crate) fn history(seed: u64, starts: &[IncarnationStart]) -> Vec<Step> {
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut steps = Vec::new();
-    let lives = if new_lives.is_empty() { 1 } else { 3 };
-    for life in 0..lives {
-        if life > 0 {
-            let kind = new_lives[random.below(new_lives.len() as u64) as usize];
-            steps.push(Step::NewLife(kind, random.below(8)));
+    let incarnations = if starts.is_empty() { 1 } else { 3 };
+    for incarnation in 0..incarnations {
+        if incarnation > 0 {
+            let kind = starts[random.below(starts.len() as u64) as usize];
+            steps.push(Step::NewIncarnation(kind, random.below(8)));
         }
         for _ in 0..4 + random.below(10) {
             steps.push(match random.below(32) {
@@ -79,7 +79,7 @@ pub(crate) fn history(seed: u64, new_lives: &[IncarnationStart]) -> Vec<Step> {
             });
         }
         // End each incarnation with a backup, because unobserved states cannot be queried.
-        steps.extend([Step::Put(4, life), Step::BackUp, Step::Later(HOUR)]);
+        steps.extend([Step::Put(4, incarnation), Step::BackUp, Step::Later(HOUR)]);
     }
     steps
 }
@@ -108,7 +108,7 @@ impl Run {
                 self.is_replaced = true;
             }
             Step::CopyDataDir => self.copy = Some(story.copy_data_dir()),
-            Step::NewLife(kind, which) => self.begin_incarnation(kind, which),
+            Step::NewIncarnation(kind, which) => self.begin_incarnation(kind, which),
         }
     }
 

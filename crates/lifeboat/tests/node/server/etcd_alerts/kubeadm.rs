@@ -19,7 +19,7 @@ const ROUND: Duration = Duration::from_secs(40);
 const MAX_AGE: SignedDuration = SignedDuration::from_mins(6);
 
 #[test]
-#[ignore = "takes 30 minutes, or as many as LIFEBOAT_TEST_MINUTES says"]
+#[ignore = "takes 30 minutes, unless overridden by LIFEBOAT_TEST_MINUTES"]
 fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
     let minutes = std::env::var(MINUTES).map_or(30, |text| text.parse().expect(MINUTES));
     let Some(mixin) = require_mixin() else {

@@ -1,0 +1,58 @@
+//! Stores state that must survive a failed run in the repository's `.notes.json`. A missing or
+//! corrupt file does not affect any backup.
+
+use disk::durable_file;
+use disk::regular_file::read_small;
+use jiff::Timestamp;
+use repository::directory::{LockedRepository, Repository, RepositoryError};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const FILE: &str = ".notes.json";
+const MAX_BYTES: u64 = 1 << 16;
+/// A node has only a few members, even over years.
+const MAX_MEMBERS: usize = 100;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PersistentRunState {
+    /// When each member was last asked for its HashKV, even if that run failed.
+    pub(crate) compared: BTreeMap<String, Timestamp>,
+    /// Space that a removal should have freed, but that the filesystem has not released yet.
+    pub(crate) awaited: Option<PendingReclaim>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct PendingReclaim {
+    /// The name of the removed backup.
+    pub(crate) removed: String,
+    pub(crate) at: Timestamp,
+    pub(crate) free_bytes_before: u64,
+    /// Bytes that the removal should free.
+    pub(crate) expected_bytes: u64,
+}
+
+impl PersistentRunState {
+    /// Loads the state, or returns the default if the file is unreadable.
+    pub(crate) fn load(repository: &Repository) -> PersistentRunState {
+        let json = read_small(&repository.root().join(FILE), MAX_BYTES);
+        let state = json
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        state.unwrap_or_default()
+    }
+
+    pub(crate) fn save(&mut self, repository: &LockedRepository) -> Result<(), RepositoryError> {
+        while self.compared.len() > MAX_MEMBERS {
+            let oldest = self.compared.iter().min_by_key(|(_, at)| **at);
+            let Some(oldest) = oldest.map(|(member, _)| member.clone()) else {
+                break;
+            };
+            self.compared.remove(&oldest);
+        }
+        let path = repository.root().join(FILE);
+        let mut json = serde_json::to_vec(self).unwrap_or_default();
+        json.push(b'\n');
+        durable_file::replace(&path, &json).map_err(RepositoryError::io("write", &path))
+    }
+}

@@ -1,0 +1,138 @@
+//! Finds the parts of a file that hold only free pages, which bbolt keeps for later reuse.
+
+use super::bucket_header::BucketRoot;
+use super::leaf_page_index::LeafIndex;
+use super::page::{Page, PageError, PageHeader, PageKind};
+use super::page_bitmap::Bitmap;
+use super::{BoltFile, CursorError, MAX_DEPTH};
+use std::ops::Range;
+
+const HEADER_BYTES: usize = 16;
+
+/// Returns the byte ranges of blocks of size `block_bytes` that hold no page in use. Adjacent
+/// blocks are merged, and anything past the high-water mark is excluded.
+pub fn unused_blocks(
+    bolt: &BoltFile<'_>,
+    block_bytes: u64,
+) -> Result<Vec<Range<u64>>, CursorError> {
+    find_unused(bolt, block_bytes, LeafIndex::default())
+}
+
+/// Like [`unused_blocks`], for reads that bypass the page cache: scans the file sequentially and
+/// rereads only a few pages.
+///
+/// Reading page by page takes over 100,000 requests per GiB, while a cloud disk allows a few
+/// thousand per second, shared with etcd.
+pub fn unused_blocks_sequential(
+    bolt: &BoltFile<'_>,
+    block_bytes: u64,
+) -> Result<Vec<Range<u64>>, CursorError> {
+    find_unused(bolt, block_bytes, LeafIndex::scan(bolt)?)
+}
+
+fn find_unused(
+    bolt: &BoltFile<'_>,
+    block_bytes: u64,
+    leaves: LeafIndex,
+) -> Result<Vec<Range<u64>>, CursorError> {
+    let page_size = u64::from(bolt.meta.page_size);
+    let end = bolt.logical_bytes();
+    let block_bytes = block_bytes.max(page_size);
+    let mut used = UsedBlocks {
+        bolt,
+        blocks: Bitmap::new(end.div_ceil(block_bytes)),
+        block_bytes,
+        visited: Bitmap::new(bolt.meta.high_water_mark),
+        leaves,
+    };
+    used.mark(0, 2 * page_size);
+    if let Some(id) = bolt.meta.freelist {
+        let start = bolt.page_offset(id);
+        let mut header = [0; HEADER_BYTES];
+        bolt.read_at(&mut header, start)?;
+        let header = PageHeader::parse(bolt.meta.byte_order, &header);
+        let pages = header.map_or(0, |header| u64::from(header.overflow)) + 1;
+        used.mark(start, start.saturating_add(pages * page_size).min(end));
+    }
+    used.walk()?;
+    let mut unused: Vec<Range<u64>> = Vec::new();
+    // The last block may be shorter.
+    for block in (0..end.div_ceil(block_bytes)).filter(|block| !used.blocks.contains(*block)) {
+        let range = block * block_bytes..((block + 1) * block_bytes).min(end);
+        match unused.last_mut() {
+            Some(last) if last.end == range.start => last.end = range.end,
+            _ => unused.push(range),
+        }
+    }
+    Ok(unused)
+}
+
+struct UsedBlocks<'b, 'f> {
+    bolt: &'b BoltFile<'f>,
+    blocks: Bitmap,
+    block_bytes: u64,
+    visited: Bitmap,
+    leaves: LeafIndex,
+}
+
+impl UsedBlocks<'_, '_> {
+    fn mark(&mut self, start: u64, end: u64) {
+        for block in start / self.block_bytes..end.div_ceil(self.block_bytes) {
+            self.blocks.insert(block);
+        }
+    }
+
+    /// Walks the trees of all buckets.
+    fn walk(&mut self) -> Result<(), CursorError> {
+        let bolt = self.bolt;
+        // For each page on the path, a stack of its unvisited children.
+        let mut stack: Vec<Vec<BucketRoot>> = vec![vec![BucketRoot::Page(bolt.meta.root)]];
+        let mut hosts: Vec<u64> = vec![0];
+        let mut page = Page::default();
+        while let Some(children) = stack.last_mut() {
+            let Some(child) = children.pop() else {
+                stack.pop();
+                hosts.pop();
+                continue;
+            };
+            let host = hosts.last().copied().unwrap_or_default();
+            let id = child.page_id(host);
+            let on_page = |error| CursorError::from_page_error(id, bolt.page_offset(id), error);
+            let damaged = |problem: &str| on_page(PageError::Damaged(problem.into()));
+            if stack.len() > MAX_DEPTH {
+                return Err(damaged("tree is too deep"));
+            }
+            if let BucketRoot::Page(id) = child
+                && (!(2..bolt.meta.high_water_mark).contains(&id) || !self.visited.insert(id))
+            {
+                return Err(damaged(
+                    "page is out of range or is referenced more than once",
+                ));
+            }
+            if let BucketRoot::Page(id) = child
+                && let Some(pages) = self.leaves.pages(id)
+            {
+                self.mark(bolt.page_offset(id), bolt.page_offset(id + pages));
+                continue;
+            }
+            child.load(bolt, &mut page, host).map_err(on_page)?;
+            self.mark(page.start, page.end);
+            let mut subtrees = Vec::new();
+            for index in 0..page.count {
+                let element = page.element(bolt, index).map_err(on_page)?;
+                if page.kind == Some(PageKind::Branch) {
+                    subtrees.push(BucketRoot::Page(element.child));
+                } else if element.is_bucket {
+                    let (_, mut value) = page.key_and_value(bolt, &element).map_err(on_page)?;
+                    subtrees.push(BucketRoot::parse(bolt, &element, &mut value).map_err(on_page)?);
+                }
+            }
+            if !subtrees.is_empty() {
+                subtrees.reverse();
+                stack.push(subtrees);
+                hosts.push(id);
+            }
+        }
+        Ok(())
+    }
+}

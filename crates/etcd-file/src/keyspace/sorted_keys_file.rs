@@ -1,0 +1,177 @@
+//! Stores sorted keys in a scratch file. Blocks have a fixed size and records never span them,
+//! which allows binary search.
+
+use super::key_state::{
+    KEY_LENGTH_BYTES, KeyMetadata, MAX_KEY_BYTES, corrupt_scratch_error, encode, encoded_key,
+    split_first,
+};
+use crate::{FileAccessError, ScratchFileFactory, ScratchStorage};
+
+const BLOCK_BYTES: usize = 2 * MAX_KEY_BYTES;
+const USED_BYTES: usize = 4;
+
+/// The newest record of each key, in key order.
+pub struct SortedKeys {
+    file: Box<dyn ScratchStorage>,
+    blocks: u64,
+}
+
+pub(super) struct SortedWriter {
+    sorted: SortedKeys,
+    block: Vec<u8>,
+}
+
+impl SortedWriter {
+    pub(super) fn new(scratch: &dyn ScratchFileFactory) -> Result<Self, FileAccessError> {
+        Ok(SortedWriter {
+            sorted: SortedKeys {
+                file: scratch.create().map_err(FileAccessError::scratch)?,
+                blocks: 0,
+            },
+            block: vec![0; USED_BYTES],
+        })
+    }
+
+    /// Appends a record, whose key must be greater than the previous one.
+    pub(super) fn push(&mut self, key: &[u8], numbers: &[u8]) -> Result<(), FileAccessError> {
+        if self.block.len() + KEY_LENGTH_BYTES + key.len() + numbers.len() > BLOCK_BYTES {
+            self.flush()?;
+        }
+        encode(key, numbers, &mut self.block);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), FileAccessError> {
+        let used = (self.block.len() as u32).to_le_bytes();
+        if let Some(header) = self.block.first_chunk_mut() {
+            *header = used;
+        }
+        self.block.resize(BLOCK_BYTES, 0);
+        let written = self.sorted.file.append(&self.block);
+        written.map_err(FileAccessError::scratch)?;
+        self.sorted.blocks += 1;
+        self.block.truncate(USED_BYTES);
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> Result<SortedKeys, FileAccessError> {
+        if self.block.len() > USED_BYTES {
+            self.flush()?;
+        }
+        Ok(self.sorted)
+    }
+}
+
+impl SortedKeys {
+    pub(super) fn reader(&self) -> SortedReader<'_> {
+        SortedReader {
+            sorted: self,
+            next_block: 0,
+            block: Vec::new(),
+            at: 0,
+            used: 0,
+        }
+    }
+
+    /// Returns a reader at the first key that is at least `key`.
+    pub(super) fn reader_from(&self, key: &[u8]) -> Result<SortedReader<'_>, FileAccessError> {
+        let mut reader = self.reader();
+        // Find the last block whose first key is at most `key`.
+        let (mut low, mut high) = (0, self.blocks);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            reader.load_start(middle)?;
+            if encoded_key(reader.rest()) <= key {
+                low = middle + 1
+            } else {
+                high = middle
+            }
+        }
+        reader.at = 0;
+        reader.used = 0;
+        reader.next_block = low.saturating_sub(1);
+        while let Some(record) = reader.peek()? {
+            if encoded_key(record) >= key {
+                break;
+            }
+            reader.next()?;
+        }
+        Ok(reader)
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyMetadata>, FileAccessError> {
+        let mut reader = self.reader_from(key)?;
+        match reader.next()? {
+            Some(record) if encoded_key(record) == key => KeyMetadata::decode(record).map(Some),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Reads encoded records in order.
+pub(super) struct SortedReader<'k> {
+    sorted: &'k SortedKeys,
+    next_block: u64,
+    block: Vec<u8>,
+    at: usize,
+    used: usize,
+}
+
+impl SortedReader<'_> {
+    fn load(&mut self, block: u64) -> Result<(), FileAccessError> {
+        self.block.resize(BLOCK_BYTES, 0);
+        let offset = block * BLOCK_BYTES as u64;
+        let read = self.sorted.file.read_exact_at(&mut self.block, offset);
+        read.map_err(FileAccessError::scratch)?;
+        let used = self
+            .block
+            .first_chunk()
+            .map(|used| u32::from_le_bytes(*used));
+        self.used = used.unwrap_or_default() as usize;
+        if self.used > BLOCK_BYTES {
+            return Err(corrupt_scratch_error());
+        }
+        self.at = USED_BYTES;
+        self.next_block = block + 1;
+        Ok(())
+    }
+
+    /// Loads the first record of a block, which is enough to compare its key.
+    fn load_start(&mut self, block: u64) -> Result<(), FileAccessError> {
+        const START_BYTES: usize = 1024;
+        self.block.resize(START_BYTES, 0);
+        let offset = block * BLOCK_BYTES as u64;
+        let read = self.sorted.file.read_exact_at(&mut self.block, offset);
+        read.map_err(FileAccessError::scratch)?;
+        self.at = USED_BYTES;
+        self.used = START_BYTES;
+        match split_first(self.rest()) {
+            Ok(_) => Ok(()),
+            Err(_) => self.load(block),
+        }
+    }
+
+    fn rest(&self) -> &[u8] {
+        self.block.get(self.at..self.used).unwrap_or_default()
+    }
+
+    pub(super) fn peek(&mut self) -> Result<Option<&[u8]>, FileAccessError> {
+        if self.at >= self.used {
+            if self.next_block >= self.sorted.blocks {
+                return Ok(None);
+            }
+            self.load(self.next_block)?;
+        }
+        let (record, _) = split_first(self.rest())?;
+        Ok(Some(record))
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<&[u8]>, FileAccessError> {
+        let Some(len) = self.peek()?.map(<[u8]>::len) else {
+            return Ok(None);
+        };
+        let start = self.at;
+        self.at += len;
+        Ok(self.block.get(start..self.at))
+    }
+}

@@ -1,0 +1,253 @@
+//! Opens a backup directory or a snapshot, and resolves object selectors against it.
+
+use super::object_decoder::{ArchiveQueue, ObjectDecoder};
+use super::sync_change_log::catch_up;
+use crate::error::{QueryError, Result};
+use crate::local::detect_etcd_prefix::{
+    check_other_roots, default_roots, detect_roots, display_root,
+};
+use crate::query::ObjectSelector;
+use crate::warning::{QueryWarning, WarningHandler};
+use jiff::Timestamp;
+use kubernetes_objects::object_selection::{
+    ALL, ObjectSelection, ResourceSelector, parse_resource_args, root_from_etcd_prefix,
+};
+use kubernetes_objects::{ResourceType, built_in_resources, stored};
+use repository::directory::Repository;
+use state_view::{AccidentalDeletionVerdict, ChangeHistory, KeyScope, RequestedPoint, StateView};
+use std::cell::{OnceCell, RefCell};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+/// The history in a backup directory or in one snapshot. It caches what it reads, so create one for
+/// each request.
+pub struct LocalHistory {
+    data: HistorySource,
+    /// The root that the user chose.
+    pub(super) root: Option<String>,
+    encryption_config: Option<PathBuf>,
+    warn: WarningHandler,
+    /// The roots at the last requested point in time. Finding them can take a pass over all keys.
+    roots: RefCell<Option<(RequestedPoint, Vec<String>)>>,
+    /// The result of [`Self::catch_up`].
+    outdated: OnceCell<Option<String>>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct LocalHistoryOptions {
+    /// The API server's `--etcd-prefix`. Detected if `None`.
+    pub etcd_prefix: Option<String>,
+    /// A file with encryption keys, in addition to those in the backups.
+    pub encryption_config: Option<PathBuf>,
+}
+
+enum HistorySource {
+    Node(Repository),
+    Snapshot(PathBuf, OnceCell<Rc<StateView>>),
+}
+
+impl LocalHistory {
+    /// Reads the backups and the change log in a backup directory.
+    pub fn from_directory(
+        repository: Repository,
+        options: LocalHistoryOptions,
+        warn: WarningHandler,
+    ) -> Self {
+        Self::new(HistorySource::Node(repository), options, warn)
+    }
+
+    pub fn from_snapshot(
+        path: PathBuf,
+        options: LocalHistoryOptions,
+        warn: WarningHandler,
+    ) -> Self {
+        Self::new(
+            HistorySource::Snapshot(path, OnceCell::new()),
+            options,
+            warn,
+        )
+    }
+
+    fn new(data: HistorySource, options: LocalHistoryOptions, warn: WarningHandler) -> Self {
+        LocalHistory {
+            data,
+            root: options.etcd_prefix.as_deref().map(root_from_etcd_prefix),
+            encryption_config: options.encryption_config,
+            warn,
+            roots: RefCell::default(),
+            outdated: OnceCell::new(),
+        }
+    }
+
+    /// Brings the change log up to date, unless it already reaches `until`, and returns the warning
+    /// if that fails. Every query calls this, but only the first call has an effect.
+    pub fn catch_up(&self, until: Option<Timestamp>) -> Option<String> {
+        let once = || catch_up(self.repository()?, until, &self.warn);
+        self.outdated.get_or_init(once).clone()
+    }
+
+    /// Returns the backup directory, or `None` for a single snapshot.
+    pub(super) fn repository(&self) -> Option<&Repository> {
+        match &self.data {
+            HistorySource::Node(repository) => Some(repository),
+            HistorySource::Snapshot(..) => None,
+        }
+    }
+
+    pub(super) fn decoder(&self) -> Result<ObjectDecoder> {
+        let archives = match &self.data {
+            HistorySource::Node(repository) => ArchiveQueue::from_repository(repository)?,
+            HistorySource::Snapshot(path, _) => ArchiveQueue::from_backup(path),
+        };
+        ObjectDecoder::new(
+            self.encryption_config.as_deref(),
+            archives,
+            self.warn.clone(),
+        )
+    }
+
+    pub(super) fn state_at(
+        &self,
+        when: RequestedPoint,
+        scope: KeyScope<'_>,
+    ) -> Result<Rc<StateView>> {
+        let (path, opened) = match &self.data {
+            HistorySource::Node(repository) => {
+                return Ok(Rc::new(StateView::open(repository, when, scope)?));
+            }
+            HistorySource::Snapshot(path, opened) => (path, opened),
+        };
+        // Cache the snapshot, because opening a compressed one decompresses it.
+        if let Some(past) = opened.get() {
+            return Ok(Rc::clone(past));
+        }
+        let past = Rc::new(StateView::from_snapshot(path)?);
+        Ok(Rc::clone(opened.get_or_init(|| past)))
+    }
+
+    /// Returns the API server's key prefixes at `when`.
+    fn roots(&self, when: RequestedPoint) -> Result<Vec<String>> {
+        if let Some(root) = self.root.clone() {
+            return Ok(vec![root]);
+        }
+        let cached = self.roots.borrow().clone();
+        let is_first = cached.is_none();
+        if let Some((_, roots)) = cached.filter(|(cached_at, _)| *cached_at == when) {
+            return Ok(roots);
+        }
+        let roots = match self.state_at(when, KeyScope::Prefixes(&[Vec::new()])) {
+            Ok(past) => detect_roots(&past, self.repository())?,
+            // Reading the objects reports this error later, and the change log alone may suffice.
+            Err(_) => default_roots(),
+        };
+        if let ([root], true) = (roots.as_slice(), is_first) {
+            (self.warn)(QueryWarning::DetectedPrefix(display_root(root)));
+        }
+        *self.roots.borrow_mut() = Some((when, roots.clone()));
+        Ok(roots)
+    }
+
+    /// Checks an empty result, and fails if the objects are under another API server's prefix.
+    pub(super) fn check_empty_result(
+        &self,
+        past: &StateView,
+        selection: &ObjectSelection,
+    ) -> Result<()> {
+        let mut parts = selection.parts.iter();
+        let is_everything = parts.any(|part| part.resource.is_none());
+        check_other_roots(self.root.as_deref(), past, &selection.roots, is_everything)
+    }
+
+    /// Checks an empty list of changes. That is a valid answer unless the user chose a wrong
+    /// prefix.
+    pub(super) fn check_empty_changes(&self, selection: &ObjectSelection) -> Result<()> {
+        if self.root.is_none() {
+            return Ok(());
+        }
+        let past = self.state_at(RequestedPoint::Newest, KeyScope::Prefixes(&[Vec::new()]))?;
+        check_other_roots(self.root.as_deref(), &past, &selection.roots, false)
+    }
+
+    /// Resolves a resource name, built-in or custom.
+    pub(super) fn resource(&self, name: &str, when: RequestedPoint) -> Result<ResourceType> {
+        if let Some(resource) = built_in_resources().find(|resource| resource.is_named(name)) {
+            return Ok(resource);
+        }
+        let crds = built_in_resources().find(|resource| resource.is_named("crd"));
+        let crds = ObjectSelection {
+            roots: self.roots(when)?,
+            parts: vec![ResourceSelector {
+                resource: crds,
+                name: None,
+            }],
+            namespace: None,
+        };
+        let prefixes = crds.prefixes();
+        let mut found = self.find_custom_resource(name, when, &prefixes)?;
+        // The CRD may have been deleted, along with its objects.
+        if let (None, Some(repository)) = (&found, self.repository()) {
+            let deleted = ChangeHistory::open(repository)?.before_last_deletions(
+                &prefixes,
+                &|_, crd| {
+                    let crd = stored::read(crd, 0).ok();
+                    let resource = crd.and_then(|crd| ResourceType::from_crd(&crd.object));
+                    if resource.is_some_and(|resource| resource.is_named(name)) {
+                        AccidentalDeletionVerdict::Yes
+                    } else {
+                        AccidentalDeletionVerdict::No
+                    }
+                },
+                false,
+            )?;
+            if let Some(when) = deleted {
+                found = self.find_custom_resource(name, when, &prefixes)?;
+            }
+        }
+        found.ok_or_else(|| QueryError::UnknownResource(name.into()))
+    }
+
+    /// Looks up a custom resource among the CRDs that existed at `when`.
+    fn find_custom_resource(
+        &self,
+        name: &str,
+        when: RequestedPoint,
+        prefixes: &[Vec<u8>],
+    ) -> Result<Option<ResourceType>> {
+        let past = self.state_at(when, KeyScope::Prefixes(prefixes))?;
+        let mut found = None;
+        past.for_each_key(prefixes, &|_| true, &mut |crd| {
+            let read = stored::read(crd.value, crd.revision).ok();
+            found = read.and_then(|crd| ResourceType::from_crd(&crd.object));
+            found = found.take().filter(|resource| resource.is_named(name));
+            match found {
+                Some(_) => ControlFlow::Break(()),
+                None => ControlFlow::Continue(()),
+            }
+        })?;
+        Ok(found)
+    }
+
+    pub(super) fn selection(
+        &self,
+        objects: &ObjectSelector,
+        when: RequestedPoint,
+    ) -> Result<ObjectSelection> {
+        let part = |args: kubernetes_objects::object_selection::ResourceArg| {
+            let resource = match args.kind.as_str() {
+                ALL => None,
+                kind => Some(self.resource(kind, when)?),
+            };
+            Ok::<_, QueryError>(ResourceSelector {
+                resource,
+                name: args.name,
+            })
+        };
+        let args = parse_resource_args(&objects.resources).map_err(QueryError::InvalidSelector)?;
+        Ok(ObjectSelection {
+            roots: self.roots(when)?,
+            parts: args.into_iter().map(part).collect::<Result<_, _>>()?,
+            namespace: objects.namespace.clone(),
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Stops systemd services so that they stay stopped, and starts them again.
+//!
+//! `systemctl stop` is not enough: after a reboot or a manual start, etcd would bootstrap a new
+//! cluster in the empty data directory. A drop-in therefore blocks the service until it is removed.
+//! `systemctl mask` does not work for units in `/etc/systemd/system`, such as kubespray's.
+
+use super::error::ControlPlaneError;
+use disk::durable_file;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use text::shell::ShellCommand;
+
+const SYSTEMD_UNIT_DIR: &str = "/etc/systemd/system";
+const DROP_IN: &str = "etcd-lifeboat.conf";
+const BLOCKING_DROP_IN: &str = "# Created by etcd-lifeboat to keep this service stopped during recovery; removed automatically.
+# Run `etcd-lifeboat cluster-restore` to see the next step.
+[Unit]
+AssertPathExists=/etc/systemd/system/NAME.service.d/remove-etcd-lifeboat.conf-to-start
+";
+
+/// Stops a service and blocks it from starting. Does not wait for its exit.
+pub(super) fn stop(unit: &str) -> Result<(), ControlPlaneError> {
+    let path = drop_in(unit);
+    if !is_blocked(unit) {
+        if let Some(dir) = path.parent() {
+            durable_file::create_dir_all(dir).map_err(ControlPlaneError::io("create", dir))?;
+        }
+        let text = BLOCKING_DROP_IN.replace("NAME", unit);
+        durable_file::replace(&path, text.as_bytes())
+            .map_err(ControlPlaneError::io("write", &path))?;
+    }
+    systemctl(&["daemon-reload"])?;
+    systemctl(&["stop", "--no-block", &service(unit)]).map(drop)
+}
+
+/// Unblocks and starts a service. Does not wait for it to become ready.
+pub(super) fn start(unit: &str) -> Result<(), ControlPlaneError> {
+    let path = drop_in(unit);
+    if is_blocked(unit) {
+        durable_file::remove_file(&path).map_err(ControlPlaneError::io("remove", &path))?;
+        // The directory is removed only if it has no other drop-ins.
+        if let Some(dir) = path.parent() {
+            durable_file::sync_dir(dir).map_err(ControlPlaneError::io("sync", dir))?;
+            let _ = std::fs::remove_dir(dir);
+        }
+    }
+    systemctl(&["daemon-reload"])?;
+    // systemd refuses to start a unit that has hit its start limit.
+    let _ = systemctl(&["reset-failed", &service(unit)]);
+    systemctl(&["start", "--no-block", &service(unit)]).map(drop)
+}
+
+/// Restarts the kubelet, which does not affect running pods.
+pub(super) fn restart_kubelet() -> Result<(), ControlPlaneError> {
+    systemctl(&["restart", "kubelet.service"]).map(drop)
+}
+
+/// Sends a signal to all processes of a service.
+pub(super) fn kill(unit: &str, signal: &str) -> Result<(), ControlPlaneError> {
+    systemctl(&["kill", "--signal", signal, &service(unit)]).map(drop)
+}
+
+pub(super) fn can_start(unit: &str) -> bool {
+    !is_blocked(unit)
+}
+
+pub(super) fn main_pid(unit: &str) -> Result<Option<i32>, ControlPlaneError> {
+    let output = systemctl(&["show", "--property", "MainPID", "--value", &service(unit)])?;
+    Ok(output.trim().parse().ok().filter(|pid| *pid != 0))
+}
+
+fn drop_in(unit: &str) -> PathBuf {
+    Path::new(SYSTEMD_UNIT_DIR)
+        .join(format!("{unit}.service.d"))
+        .join(DROP_IN)
+}
+
+fn is_blocked(unit: &str) -> bool {
+    drop_in(unit).symlink_metadata().is_ok()
+}
+
+fn service(unit: &str) -> String {
+    format!("{unit}.service")
+}
+
+fn systemctl(args: &[&str]) -> Result<String, ControlPlaneError> {
+    let output = Command::new("systemctl").args(args).output();
+    let output = output.map_err(ControlPlaneError::io("run", Path::new("systemctl")))?;
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(ControlPlaneError::Command {
+            command: ShellCommand::from_argv("systemctl", args).into(),
+            problem: String::from_utf8_lossy(&output.stderr).trim().to_string(),
+        })
+    }
+}

@@ -1,0 +1,75 @@
+//! Tells the user what to do next after an operation on this node.
+
+use crate::instructions::cluster_restore;
+use crate::instructions::kubeadm;
+use crate::journal::{Journal, RecoveryOperation};
+use crate::local_node::LocalNode;
+use platform::Platform;
+use text::manual_steps::format_numbered;
+
+/// Returns the instructions shown while a restored node's controllers are paused.
+pub(super) fn pause_text(node: &LocalNode, journal: &Journal) -> String {
+    let mut text = format!(
+        "\netcd and the API server on {} are running. The controller manager and scheduler are \
+         still stopped.\n",
+        node.name()
+    );
+    if journal.operation != RecoveryOperation::Join {
+        text += "However, kubelets and any controllers that run as pods will start acting on \
+             the restored data immediately.\n\nNodes that joined after the backup was taken \
+             are missing from the restored cluster, but their pods may still be running and \
+             writing to volumes. Inspect the cluster now, and power off any running node that \
+             is missing from the node list:\n";
+        text += &lines(&cluster_restore::inspect_commands(
+            node.discovered_etcd().platform,
+        ));
+        text += &format!(
+            "If the restored data is not what you expected, fence this node before \
+             restoring another backup: {}\n",
+            cluster_restore::fence_command()
+        );
+    }
+    text += &format!(
+        "When you are ready to start the controller manager and scheduler, run the following on \
+         this node:\n{}",
+        lines(&cluster_restore::continue_commands())
+    );
+    text + &other_nodes_text(node, journal)
+}
+
+fn lines(commands: &[String]) -> String {
+    commands
+        .iter()
+        .map(|command| format!("  {command}\n"))
+        .collect()
+}
+
+/// Returns the instructions for recovering the other nodes of the previous cluster.
+pub(super) fn other_nodes_text(node: &LocalNode, journal: &Journal) -> String {
+    let mut text = String::new();
+    if journal.together.is_some() {
+        text += "On each of the other nodes listed in --members, wait for the API server to \
+         respond, then run:\n";
+        text += &lines(&cluster_restore::continue_commands());
+    }
+    if journal.without.is_empty() {
+        return text;
+    }
+    text += &format!(
+        "{}\nRun the following on {}, one node at a time:\n",
+        cluster_restore::ONE_AT_A_TIME_WARNING.trim_end(),
+        journal.without.join(", ")
+    );
+    text += &lines(&cluster_restore::rejoin_commands());
+    if let (Platform::Kubeadm, Some(lost)) =
+        (node.discovered_etcd().platform, journal.without.first())
+    {
+        text +=
+            "If you are replacing a lost node with a new machine, follow these steps instead:\n";
+        for line in format_numbered(&kubeadm::replace_node(lost, node.name())) {
+            text += &format!("  {line}\n");
+        }
+        text += "If a node is permanently gone, delete it: kubectl delete node NAME\n";
+    }
+    text
+}

@@ -1,0 +1,378 @@
+//! Starts a join, and resumes or finishes any operation that is in progress.
+
+use super::step_runner::OperationRunner;
+use crate::console::{Console, ConsoleMessage};
+use crate::diagnosis::LocalMemberState;
+use crate::error::{Result, bail, problem};
+use crate::inspect::node_and_peers::{NodeSurvey, survey};
+use crate::journal::{Journal, OperationStep, RecoveryOperation};
+use crate::local_node::LocalNode;
+use crate::operations::follow_up_instructions::{other_nodes_text, pause_text};
+use crate::operations::logbook_entry::log_operation;
+use crate::preflight::checks::{check_certificates, check_node};
+use etcd_client::{MemberClient, MemberListEntry, parse_url_host};
+use jiff::Timestamp;
+use platform::control_plane::ControlPlaneComponent;
+use restore::{random_restore_id, read_volume_attachments};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use text::shell::ShellCommand;
+
+/// Joins this node, as an empty member, to a cluster that has quorum.
+pub async fn join(
+    mut node: LocalNode,
+    endpoint: Option<String>,
+    console: &dyn Console,
+) -> Result<()> {
+    check_node(&node)?;
+    let mut journal = new_journal(&node, RecoveryOperation::Join)?;
+    let survey = survey(&node).await;
+    if let LocalMemberState::Quorum { learner: false, .. } = survey.facts.member {
+        bail!(
+            "the etcd member on this node is healthy and has quorum, so it does not need to \
+             rejoin; no changes were made"
+        );
+    }
+    let endpoint = match endpoint {
+        Some(endpoint) => endpoint,
+        None => unambiguous_endpoint(&survey)?,
+    };
+    let has_old_member = check_can_join(&node, &endpoint, &mut journal).await?;
+    for warning in check_certificates(&node, Timestamp::now())? {
+        console.report(&format!("warning: {warning}"));
+    }
+    // Check now that etcd's configuration can be rewritten, while it is still safe to fail.
+    let sample = format!("{}=https://127.0.0.1:2380", node.name());
+    node.configure_join(&sample, true)
+        .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
+    let removed = if has_old_member {
+        " The existing etcd member on this node will be removed from the cluster. This cannot \
+         be undone."
+    } else {
+        ""
+    };
+    console.confirm(
+        node.name(),
+        &format!(
+            "This node will join cluster {} at {endpoint} as a new member and sync its data \
+             from the leader. Any existing etcd data on this node will be moved \
+             aside.{removed}",
+            journal.cluster_id.as_deref().unwrap_or_default()
+        ),
+    )?;
+    node.lock()?;
+    journal.endpoint = Some(endpoint);
+    node.journal_file.write(&journal)?;
+    run_operation(&node, journal, console).await
+}
+
+/// Returns an endpoint of the only cluster with quorum. After a restore, the previous cluster may
+/// have quorum too.
+fn unambiguous_endpoint(survey: &NodeSurvey) -> Result<String> {
+    let mut endpoints = survey.with_quorum();
+    let Some(first) = endpoints.next() else {
+        bail!(
+            "cannot join: no reachable member has quorum. Restore one node first, or set \
+             --endpoint to the client URL of a healthy member (for example, https://10.0.0.1:2379)"
+        );
+    };
+    match endpoints.find(|other| other.cluster_id != first.cluster_id) {
+        None => Ok(first.url.clone()),
+        Some(other) => bail!(
+            "cannot join: found two clusters with quorum ({:x} at {} and {:x} at {}); no \
+             changes were made. Select one with --endpoint, or run `etcd-lifeboat \
+             cluster-restore --stand-down` on each node of the unwanted cluster",
+            first.cluster_id,
+            first.url,
+            other.cluster_id,
+            other.url
+        ),
+    }
+}
+
+/// Checks that the cluster can accept this member. Returns whether it still has this node's old
+/// one.
+async fn check_can_join(node: &LocalNode, endpoint: &str, journal: &mut Journal) -> Result<bool> {
+    let cluster = MemberClient::connect(&node.connection_to(endpoint)).await?;
+    let members = cluster.linearizable_members().await?;
+    let cluster_id = cluster.status().await?.cluster_id;
+    let own_urls = node.peer_urls();
+    let name = node.name();
+    let has_name = |peer: &&MemberListEntry| peer.name == name;
+    let has_url = |peer: &&MemberListEntry| peer.peer_urls.iter().any(|url| own_urls.contains(url));
+    let conflicting = members.iter().find(|peer| {
+        let is_named = has_name(peer) || peer.name.is_empty();
+        (has_name(peer) && !has_url(peer)) || (has_url(peer) && !is_named)
+    });
+    if let Some(peer) = conflicting {
+        bail!(
+            "cannot join: existing member {} (peer URL {}) conflicts with the etcd configuration \
+             on this node (name {name}, peer URL {}); no changes were made. If the existing \
+             member used to run on this node, remove it with `{}`",
+            peer.name,
+            peer.peer_urls.join(", "),
+            own_urls.join(", "),
+            ShellCommand::new("etcdctl member remove").arg(format!("{:x}", peer.id))
+        );
+    }
+    let others: Vec<_> = members
+        .iter()
+        .filter(|peer| !has_name(peer) && !has_url(peer))
+        .collect();
+    if let Some(learner) = others.iter().find(|peer| peer.learner) {
+        bail!(
+            "cannot join: member {} is still joining the cluster, and only one member can join \
+             at a time; no changes were made. Try again once that member has been promoted to a \
+             voting member",
+            learner.name
+        );
+    }
+    let is_loopback = |url: &&String| {
+        let host = parse_url_host(url);
+        host == "localhost" || host.starts_with("127.") || host == "::1"
+    };
+    let has_no_address =
+        |peer: &&&MemberListEntry| peer.peer_urls.iter().all(|url| is_loopback(&url));
+    // Old versions of kubeadm gave the first member a loopback peer URL.
+    if let Some(peer) = others.iter().find(has_no_address)
+        && !own_urls.iter().all(|url| is_loopback(&url))
+    {
+        bail!(
+            "cannot join: member {} advertises a loopback peer URL ({}), which other nodes \
+             cannot reach; no changes were made. Update its peer URL first:\n  {}",
+            peer.name,
+            peer.peer_urls.join(", "),
+            ShellCommand::new("etcdctl member update")
+                .arg(format!("{:x}", peer.id))
+                .flag("--peer-urls=https://NODE-ADDRESS:2380")
+        );
+    }
+    // etcd skips its own quorum check when removing a member that is down.
+    let mut healthy = BTreeSet::new();
+    for peer in &others {
+        for url in &peer.client_urls {
+            let Ok(member) = MemberClient::connect(&node.connection_to(url)).await else {
+                continue;
+            };
+            if let Ok(status) = member.status().await
+                && (status.cluster_id, status.member_id) == (cluster_id, peer.id)
+                && status.leader != 0
+            {
+                healthy.insert(peer.id);
+            }
+        }
+    }
+    let needed = others.len() / 2 + 1;
+    if healthy.len() < needed {
+        bail!(
+            "cannot join: too few of the other members are healthy ({} of {}; quorum requires \
+             {needed}); no changes were made. Bring the unhealthy members back online and try \
+             again",
+            healthy.len(),
+            others.len()
+        );
+    }
+    journal.cluster_id = Some(format!("{cluster_id:x}"));
+    Ok(others.len() < members.len())
+}
+
+/// Creates the journal of a new operation. Any previous one must have finished or be a completed
+/// fence operation.
+pub(super) fn new_journal(node: &LocalNode, operation: RecoveryOperation) -> Result<Journal> {
+    let before = node.journal.as_ref();
+    if let Some(before) = before
+        && (before.operation, before.next, before.is_undone)
+            != (RecoveryOperation::StandDown, OperationStep::Done, false)
+    {
+        bail!(
+            "this node has an unfinished {} operation; run `etcd-lifeboat cluster-restore` \
+             to see the next step",
+            before.operation.name()
+        );
+    }
+    let id = random_restore_id()?;
+    let (components, now) = (&node.control_plane.components, Timestamp::now());
+    Ok(Journal::begin(
+        operation,
+        components,
+        before,
+        id.as_str(),
+        now,
+    ))
+}
+
+/// Resumes an operation after a crash or an error. For a join, `endpoint` selects another member of
+/// the target cluster.
+pub async fn resume(
+    mut node: LocalNode,
+    endpoint: Option<String>,
+    console: &dyn Console,
+) -> Result<()> {
+    let Some(mut journal) = node.journal.clone() else {
+        bail!(
+            "there is nothing to resume on this node; run `etcd-lifeboat cluster-restore` to see \
+             the node's state"
+        );
+    };
+    if journal.is_undone {
+        bail!(
+            "cannot resume the {} operation because it is being rolled back. To finish the \
+             rollback, run `etcd-lifeboat cluster-restore --rollback`",
+            journal.operation.name()
+        );
+    }
+    if (journal.operation, journal.next) == (RecoveryOperation::StandDown, OperationStep::Done) {
+        bail!(
+            "nothing to resume: this node has already been fenced with --stand-down. Run \
+             `etcd-lifeboat cluster-restore` to see the next step"
+        );
+    }
+    // Without this check, the operation would report success although etcd is down.
+    if journal.next == OperationStep::Continue
+        && let Err(error) = MemberClient::connect(&node.local_connection()).await
+        && !error.needs_user()
+    {
+        bail!(
+            "cannot resume because etcd has stopped responding: {error}\nCheck the etcd logs. If \
+             etcd cannot be repaired, stop the control plane on this node:\n  etcd-lifeboat \
+             cluster-restore --stand-down"
+        );
+    }
+    node.lock()?;
+    if endpoint.is_some() {
+        journal.endpoint = endpoint;
+    }
+    console.report(&format!(
+        "resuming the {} operation; the next step is {}",
+        journal.operation.name(),
+        journal.next.description()
+    ));
+    run_operation(&node, journal, console).await
+}
+
+pub(super) async fn run_operation(
+    node: &LocalNode,
+    journal: Journal,
+    console: &dyn Console,
+) -> Result<()> {
+    let mut runner = OperationRunner {
+        node,
+        journal,
+        console,
+    };
+    runner.run_steps().await?;
+    let journal = runner.journal.clone();
+    if journal.operation.is_restore() {
+        let old = runner.dirs().old_data_dir();
+        let data = journal.backup.as_ref().map_or(old, PathBuf::from);
+        // A volume that is shown as attached to a lost node cannot be attached to another one.
+        let mut attachments = read_volume_attachments(&data);
+        attachments.retain(|attachment| {
+            !attachment.node_is_known || journal.without.contains(&attachment.node)
+        });
+        if !attachments.is_empty() {
+            console.show(ConsoleMessage::Attachments(&attachments));
+        }
+    }
+    match (journal.operation, journal.next) {
+        (RecoveryOperation::StandDown, _) => {
+            log_operation(node, &journal, false, console);
+            console.print(
+                "This node is now fenced (--stand-down). Its control plane will remain stopped, \
+                 even after a reboot.\nNext, restore one control-plane node (this one or \
+                 another). To get the restore command, run:\n  etcd-lifeboat cluster-restore\nIf \
+                 you restore a different node, wait until etcd is running there, then rejoin \
+                 this node:\n  etcd-lifeboat cluster-restore --join\n",
+            );
+            Ok(())
+        }
+        (RecoveryOperation::Join, OperationStep::Continue) if !journal.was_stood_down => {
+            finish(&mut runner)
+        }
+        (_, OperationStep::Continue) if !needs_user_inspection(&journal) => finish(&mut runner),
+        _ => {
+            console.print(&pause_text(node, &journal));
+            Ok(())
+        }
+    }
+}
+
+/// Starts the components that were waiting for the user, and finishes the operation.
+pub fn continue_operation(mut node: LocalNode, console: &dyn Console) -> Result<()> {
+    let journal = node.journal.clone().filter(|journal| {
+        // An API server that serves but is unreachable from here must not block this forever.
+        matches!(
+            journal.next,
+            OperationStep::Continue | OperationStep::StartApiServer
+        ) && !journal.is_undone
+    });
+    let Some(journal) = journal else {
+        bail!(
+            "nothing to continue: no restore or join operation is paused on this node; run \
+             `etcd-lifeboat cluster-restore` to see the node's state"
+        );
+    };
+    node.lock()?;
+    let server = node
+        .control_plane
+        .component(ControlPlaneComponent::KubeApiserver);
+    if journal.next == OperationStep::StartApiServer
+        && let Some(server) = server
+        && !node.manager.can_start(&server.started_by)
+    {
+        bail!(
+            "the API server has not been started yet; run `etcd-lifeboat cluster-restore --resume`"
+        );
+    }
+    finish(&mut OperationRunner {
+        node: &node,
+        journal,
+        console,
+    })
+}
+
+/// Returns whether the node has controllers that must wait until the user has inspected the
+/// cluster.
+fn needs_user_inspection(journal: &Journal) -> bool {
+    let mut stopped = journal.stopped.iter();
+    stopped.any(|stopped| {
+        matches!(
+            stopped.component,
+            ControlPlaneComponent::KubeControllerManager | ControlPlaneComponent::KubeScheduler
+        )
+    })
+}
+
+fn finish(runner: &mut OperationRunner<'_>) -> Result<()> {
+    runner.start_controllers()?;
+    let archived = runner.node.journal_file.finish(&runner.journal)?;
+    log_operation(runner.node, &runner.journal, false, runner.console);
+    let aside = runner.dirs();
+    let mut text = if needs_user_inspection(&runner.journal) {
+        String::from(
+            "Done: all control-plane components on this node have been started. If you have not \
+             already done so, restart the kubelet to clear its cached state: systemctl restart \
+             kubelet\n",
+        )
+    } else {
+        format!(
+            "Done: etcd on {} is serving requests. API servers that use it will reconnect \
+             automatically.\n{}",
+            runner.node.name(),
+            other_nodes_text(runner.node, &runner.journal)
+        )
+    };
+    if aside.is_old_moved_aside() {
+        text += &format!(
+            "This node's previous etcd data is retained in {}. Delete it once you are sure you \
+             no longer need it.\n",
+            aside.old_data_dir().display()
+        );
+    }
+    text += &format!(
+        "A record of this operation was saved to {}.\n",
+        archived.display()
+    );
+    runner.console.print(&text);
+    Ok(())
+}
