@@ -122,8 +122,7 @@ async fn warn_about_missing_dependencies(api: &mut DynamicClient, plan: &mut Obj
             let names = Vec::from_iter(missing.iter().map(quote)).join(", ");
             let command = ShellCommand::new("kubectl lifeboat restore")
                 .args(&missing)
-                .option("-n", &item.id.namespace)
-                .flag("--yes");
+                .option("-n", &item.id.namespace);
             item.notes.push(format!(
                 "warning: pods cannot start without {names}. Restore the missing objects \
                  first: {command}"

@@ -101,8 +101,7 @@ impl UnavailableClaims {
         };
         let command = ShellCommand::new("kubectl lifeboat restore")
             .args(claims.iter().map(|claim| format!("pvc/{claim}")))
-            .option("-n", &id.namespace)
-            .flag("--yes");
+            .option("-n", &id.namespace);
         Some((reason, format!("{action} ({command})")))
     }
 

@@ -74,11 +74,11 @@ fn one_shot_requests_are_skipped_with_include_hint() {
     for (kind, command) in [
         (
             "Restore",
-            "lifeboat restore restore.db.example/of-monday -n shop --include Restore --yes",
+            "lifeboat restore restore.db.example/of-monday -n shop --include Restore",
         ),
         (
             "Job",
-            "lifeboat restore job.batch/migrate -n shop --include Job --yes",
+            "lifeboat restore job.batch/migrate -n shop --include Job",
         ),
     ] {
         let left = item(&without, kind);
@@ -288,7 +288,7 @@ fn paused_statefulset_lists_all_absent_claims() {
     let past = [database(), volume("Retain"), second_replica("volume")];
     let plan = planned(&past, &[], &[], false);
     let note = &item(&plan, "StatefulSet").notes[0];
-    let command = "lifeboat restore pvc/data-db-0 pvc/data-db-1 -n shop --yes";
+    let command = "lifeboat restore pvc/data-db-0 pvc/data-db-1 -n shop";
     assert!(note.contains(command), "{note}");
 }
 

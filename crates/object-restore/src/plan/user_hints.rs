@@ -14,7 +14,7 @@ pub(super) fn crd_contents_hint(item: &PlanItem) -> Option<String> {
     names.filter(|_| is_crd)?;
     let command = ShellCommand::new("kubectl lifeboat restore")
         .arg(&item.id.name)
-        .flag("-A --yes");
+        .flag("-A");
     Some(format!(
         "to also restore the custom resources of this type, run: {command}"
     ))
@@ -33,9 +33,7 @@ pub(super) fn namespace_contents_hint(item: &PlanItem, ids: &BTreeSet<ObjectId>)
     let name = &item.id.name;
     let is_empty = item.id.is("", "Namespace") && !ids.iter().any(|id| id.namespace == *name);
     is_empty.then(|| {
-        let command = ShellCommand::new("kubectl lifeboat restore")
-            .arg(&item.id)
-            .flag("--yes");
+        let command = ShellCommand::new("kubectl lifeboat restore").arg(&item.id);
         format!("to also restore the contents of this namespace, run: {command}")
     })
 }
@@ -47,7 +45,6 @@ pub(super) fn include_command(id: &ObjectId) -> String {
         .arg(id)
         .options("-n", namespace)
         .option("--include", &id.kind)
-        .flag("--yes")
         .into()
 }
 
