@@ -71,7 +71,8 @@ impl PastKeyspace {
     pub fn describe(&self) -> String {
         match self.past.at {
             Some(at) => format!("revision {} ({})", self.past.revision, format_local(at)),
-            None => "the snapshot".into(),
+            None if self.past.source().record.is_none() => "the snapshot".into(),
+            None => format!("revision {}", self.past.revision),
         }
     }
 

@@ -14,7 +14,7 @@ pub type WarningHandler = Arc<dyn Fn(QueryWarning) + Send + Sync>;
 pub enum QueryWarning {
     /// The API server uses an unusual key prefix.
     DetectedPrefix(String),
-    /// The change log lacks the newest changes. The text is that of `outdated` in `Line::AsOf`.
+    /// The change log lacks the newest changes. The text is that of `outdated` in `AsOf`.
     Outdated(String),
     UnreadableArchive {
         backup: PathBuf,

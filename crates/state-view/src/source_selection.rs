@@ -48,25 +48,34 @@ pub(super) struct StateSources {
     pub(super) segments: Vec<SegmentName>,
 }
 
-/// Resolves `requested` to the requested state, or to the last known one before it and the reason.
+/// How closely a resolved point matches the request.
+pub(super) enum PointAccuracy {
+    Exact,
+    /// The requested state is unknown, so this is the last known state before it.
+    Earlier(UnknownStateReason),
+    /// The revision is the requested one, but the retained history does not tell its time.
+    Undated,
+}
+
+/// Resolves `requested` to the requested state, or to the last known one before it.
 pub(super) fn resolve_point(
     timeline: &Timeline,
     requested: RequestedPoint,
     scope: KeyScope<'_>,
     root: &Path,
-) -> Result<(TimelinePoint, Option<UnknownStateReason>), StateViewError> {
+) -> Result<(TimelinePoint, PointAccuracy), StateViewError> {
     let nothing = || StateViewError::NoHistory(root.into());
     let running = timeline.running_incarnation().ok_or_else(nothing)?;
     let newest = timeline.newest_point(running).ok_or_else(nothing)?;
     match requested {
-        RequestedPoint::Newest => Ok((newest, None)),
+        RequestedPoint::Newest => Ok((newest, PointAccuracy::Exact)),
         RequestedPoint::Time(time) => {
             match timeline.at_time(time, &scope.prefixes())? {
                 // Use the newest state. Commands warn separately if the log is behind.
                 TimeLookup::Found(point) | TimeLookup::After(point, UnknownStateReason::NotYet) => {
-                    Ok((point, None))
+                    Ok((point, PointAccuracy::Exact))
                 }
-                TimeLookup::After(point, reason) => Ok((point, Some(reason))),
+                TimeLookup::After(point, reason) => Ok((point, PointAccuracy::Earlier(reason))),
                 TimeLookup::Earlier { first } => Err(StateViewError::TooEarly {
                     requested: time.to_string(),
                     first: first.ok_or_else(nothing)?,
@@ -87,11 +96,13 @@ pub(super) fn resolve_point(
                 .incarnation_number(incarnation)
                 .ok_or_else(nothing)?;
             let known = timeline.at_revision(incarnation, revision)?;
-            Ok((known.ok_or_else(nothing)?, None))
+            Ok((known.ok_or_else(nothing)?, PointAccuracy::Exact))
         }
         RequestedPoint::Revision(revision) => {
-            let known = timeline.at_revision(running, revision)?;
-            Ok((known.unwrap_or(TimelinePoint { revision, ..newest }), None))
+            Ok(match timeline.at_revision(running, revision)? {
+                Some(point) => (point, PointAccuracy::Exact),
+                None => (TimelinePoint { revision, ..newest }, PointAccuracy::Undated),
+            })
         }
     }
 }

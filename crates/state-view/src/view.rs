@@ -2,7 +2,7 @@
 
 use super::error::StateViewError;
 use crate::source_selection::{
-    KeyScope, RequestedPoint, StateSources, choose_sources, resolve_point,
+    KeyScope, PointAccuracy, RequestedPoint, StateSources, choose_sources, resolve_point,
 };
 use change_log::key_index::KeyIndex;
 use change_log::{LogHistory, LogRecord, LoggedKeyState, MAX_RECORD_BYTES, covered_until};
@@ -28,7 +28,7 @@ pub struct StateView {
     /// The state includes all changes up to and including this revision.
     pub revision: i64,
     /// The last time at which the cluster is known to have been in this state. `None` for a
-    /// snapshot from another tool.
+    /// snapshot from another tool, and for a revision outside the retained history.
     pub at: Option<Timestamp>,
     /// The incarnation, unless it is the current one.
     pub incarnation: Option<IncarnationSpan>,
@@ -172,17 +172,22 @@ impl StateView {
         scope: KeyScope<'_>,
     ) -> Result<Self, StateViewError> {
         let timeline = Timeline::load(repository, &repository.entries()?)?;
-        let (point, unrecorded) = resolve_point(&timeline, requested, scope, repository.root())?;
+        let (point, accuracy) = resolve_point(&timeline, requested, scope, repository.root())?;
         let sources = choose_sources(&timeline, &point, scope);
         let StateSources { backup, segments } =
             sources.ok_or(StateViewError::NoBackup { at: point.at })?;
         let history = timeline.load_history(&segments);
-        let (mut revision, mut at) = (point.revision, point.at);
+        let mut revision = point.revision;
+        let (mut at, unrecorded) = match accuracy {
+            PointAccuracy::Exact => (Some(point.at), None),
+            PointAccuracy::Earlier(reason) => (Some(point.at), Some(reason)),
+            PointAccuracy::Undated => (None, None),
+        };
         let range = backup.revision_range(revision);
         let mut missing = find_missing_changes(&history, range, &scope.prefixes());
         if backup.revision < revision && missing.omits_all {
             // The backup has the last known state.
-            (revision, at) = (backup.revision, backup.at);
+            (revision, at) = (backup.revision, Some(backup.at));
             missing.prefixes.clear();
         }
         // The key index covers only one incarnation.
@@ -194,7 +199,7 @@ impl StateView {
         });
         Ok(StateView {
             revision,
-            at: Some(at),
+            at,
             incarnation: timeline.previous_incarnation(&point),
             unrecorded,
             source: RestoreSource::open(&backup.path)?,

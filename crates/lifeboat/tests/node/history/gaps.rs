@@ -147,6 +147,23 @@ fn object_deleted_in_a_gap_comes_from_a_backup_or_is_unknown() {
 }
 
 #[test]
+fn revision_before_the_retained_history_has_no_time() {
+    let Some(story) = GapScenario::begin(None) else {
+        return;
+    };
+    let repository = Repository::open(&story.repository()).unwrap();
+    let time_of = |revision| {
+        let scope = KeyScope::Key(LOST.as_bytes());
+        let view = StateView::open(&repository, RequestedPoint::Revision(revision), scope);
+        view.unwrap().at
+    };
+    assert!(time_of(story.moment).is_some());
+    // The oldest backup of this node was taken at a later revision.
+    std::fs::remove_dir_all(story.log.dir()).unwrap();
+    assert_eq!(time_of(2), None);
+}
+
+#[test]
 fn excluded_resources_come_from_the_backup_or_are_reported_missing() {
     let secrets = vec!["/registry/secrets/".to_string()];
     let Some(mut story) = GapScenario::begin(Some(secrets.clone())) else {
