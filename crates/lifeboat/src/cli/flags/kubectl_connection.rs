@@ -122,6 +122,12 @@ impl ClusterArgs {
         Ok(self.connection.get_or_init(|| factory))
     }
 
+    /// Returns whether the flags may select a different cluster than a plain `kubectl` would.
+    pub(crate) fn overrides_cluster(&self) -> bool {
+        let flags = self.overrides();
+        flags.kubeconfig.is_some() || flags.context.or(flags.cluster).or(flags.server).is_some()
+    }
+
     fn overrides(&self) -> KubeconfigOverrides {
         // kubectl treats an empty value, as in `--context "$UNSET"`, as unset.
         let text = |flag: &Option<String>| flag.clone().filter(|value| !value.is_empty());

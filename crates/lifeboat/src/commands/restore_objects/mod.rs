@@ -155,6 +155,13 @@ async fn restore(
         output::print(&plan_output::restore_plan(&plan, past.at, by_revision));
         let changes: String = changes.iter().map(field_diff::diff).collect();
         output::print(&changes);
+        let mut notes = plan.items.iter().flat_map(|item| &item.notes);
+        if args.nodes.cluster.overrides_cluster() && notes.any(|note| note.contains("kubectl ")) {
+            output::note(
+                "warning: the commands in the notes use your current kubectl context; to run them \
+                 against this cluster, add the same --context, --kubeconfig or --server flag",
+            );
+        }
     }
     if unvalidated > 0 {
         output::note(&format!(

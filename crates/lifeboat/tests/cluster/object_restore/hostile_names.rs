@@ -37,7 +37,7 @@ pub(crate) fn advice_passes_them_to_kubectl_unchanged(cluster: &OperatorCluster)
         let output = Command::new(shell).args(["-c", &script]).output().unwrap();
         assert_eq!(
             String::from_utf8_lossy(&output.stdout),
-            format!("lifeboat\nrestore\n{secrets}\n-n\nshop\n--yes\n"),
+            format!("lifeboat\nrestore\n{secrets}\n-n\nshop\n"),
             "{shell}: {command}"
         );
     }
