@@ -16,9 +16,9 @@ use text::escape::counted;
 /// The policy is applied separately to each backup origin (see `backup --origin`). The most recent
 /// verified backup, held backups and files that etcd-lifeboat did not create are never removed.
 ///
-/// The last two backups taken before an etcd reset or restore are retained for 13 months, or until
-/// you remove them with --forget. At most three such pairs are kept: the two most recent, and the
-/// one with the most keys.
+/// The last two backups taken before an etcd reset or restore are retained for at least seven days,
+/// unless you remove them with --forget. The two most recent of these pairs, and the pair with the
+/// most keys, are retained for 13 months.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
