@@ -8,20 +8,19 @@ mod cli;
 mod commands;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use cli::version::VERSION;
+use cli::help::VERSION;
 use cli::{exit_code, help, output};
 #[cfg(feature = "kubernetes")]
 use commands::objects::kubectl_plugin;
-use commands::objects::object_history;
-use commands::objects::raw::restore_keys;
+use commands::objects::{object_history, restore_keys};
 use commands::{
-    backup, backup_server, cluster_restore, completions, diff, hold, list, logbook, man_pages,
-    prune, restore, send_backup, space, verify,
+    backup, backup_server, cluster_restore, diff, documentation, hold, list, logbook, prune,
+    restore, send_backup, space, verify,
 };
 #[cfg(feature = "kubernetes")]
 use commands::{
     export, kubectl_hold, manifests, move_resources, operator, request_backup, runbook, sidecar,
-    sidecar_credential, status, support_bundle, volume_server,
+    status, support_bundle, volume_server,
 };
 use host::memory_guard::{self, ExpectedMemoryUsage, OutOfMemory};
 use host::sandbox;
@@ -98,15 +97,15 @@ enum Command {
     #[cfg(feature = "kubernetes")]
     Sidecar(sidecar::Args),
     #[cfg(feature = "kubernetes")]
-    SidecarCredential(sidecar_credential::Args),
+    SidecarCredential(sidecar::CredentialArgs),
     #[cfg(feature = "kubernetes")]
     Status(status::Args),
     Verify(verify::Args),
     #[cfg(feature = "kubernetes")]
     #[command(hide = true)]
     VolumeServer(volume_server::Args),
-    Completions(completions::Args),
-    ManPages(man_pages::Args),
+    Completions(documentation::CompletionsArgs),
+    ManPages(documentation::ManPagesArgs),
     /// Print the version
     Version,
 }
@@ -307,14 +306,14 @@ fn main() -> ExitCode {
         #[cfg(feature = "kubernetes")]
         Command::Sidecar(args) => sidecar::run(args),
         #[cfg(feature = "kubernetes")]
-        Command::SidecarCredential(args) => sidecar_credential::run(args),
+        Command::SidecarCredential(args) => sidecar::create_credential(args),
         #[cfg(feature = "kubernetes")]
         Command::Status(args) => status::run(args),
         Command::Verify(args) => verify::run(args),
         #[cfg(feature = "kubernetes")]
         Command::VolumeServer(args) => volume_server::run(args),
-        Command::Completions(args) => completions::run(args, Cli::command()),
-        Command::ManPages(args) => man_pages::run(args, Cli::command()),
+        Command::Completions(args) => documentation::completions(args, Cli::command()),
+        Command::ManPages(args) => documentation::man_pages(args, Cli::command()),
         Command::Version => print_version(&Cli::command()),
     })
 }

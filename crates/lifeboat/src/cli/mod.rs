@@ -15,4 +15,3 @@ pub(crate) mod prompt;
 #[cfg(feature = "offsite")]
 mod signal_guard;
 pub(crate) mod verify_report;
-pub(crate) mod version;

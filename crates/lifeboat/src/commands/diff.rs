@@ -5,16 +5,20 @@ use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
-use crate::commands::objects::raw;
-use crate::commands::objects::raw::key_selection::{RawArgs, key_range, parse_point_in_time};
+use crate::commands::objects::object_output;
+use crate::commands::objects::raw_keys::{
+    JsonArray, RawArgs, base64, escape_bytes, key_range, parse_point_in_time,
+};
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use etcd_file::keyspace::KeyDifferenceKind;
 use kubernetes_objects::ObjectIdentity;
+use queries::raw_keys::{self, KeyRange};
 use repository::directory::DEFAULT_ROOT;
 use restore::{
     ChangedKey, DiffKeyState, DiffSide, DiffSummary, DiffTotals, KeyspaceDiff, RecoveryTarget,
     RestoreSource, display_kind, temporary_snapshot, write_diff_json,
 };
+use serde_json::json;
 use state_view::RequestedPoint;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -99,7 +103,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             RecoveryTarget::Revision(revision) => RequestedPoint::Revision(revision),
         });
         let keys = key_range(&[args.from], args.raw.prefix)?;
-        return raw::diff::run(&keys, [since, until], root, args.output);
+        return diff_raw(&keys, [since, until], root, args.output);
     };
     let from = args.source.resolve(&args.from, root, dir)?;
     let (to, resolved) = args.source.resolve_at(to, root, dir, target)?;
@@ -128,6 +132,46 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Table => output::print(&format_tables(&DiffSummary::from_diff(&difference, &bar)?)),
     }
     Ok(exit_code::SUCCESS)
+}
+
+/// Prints the keys whose values differ between two points in time.
+fn diff_raw(
+    keys: &KeyRange,
+    between: [RequestedPoint; 2],
+    root: &Path,
+    format: Format,
+) -> anyhow::Result<u8> {
+    let (mut array, mut count) = (JsonArray::default(), 0u64);
+    let warn = object_output::warning_printer();
+    let (described, warnings) =
+        raw_keys::diff(root, keys, between, &warn, &mut |(key, [old, new])| {
+            count += 1;
+            let (old, new) = (old.as_deref(), new.as_deref());
+            if format == Format::Json {
+                let (key, old, new) = (base64(&key), old.map(base64), new.map(base64));
+                return array.print(&json!({"key": key, "old": old, "new": new}));
+            }
+            let line = |sign, value: Option<&[u8]>| {
+                value.map(|bytes| format!("{sign} {}\n", escape_bytes(bytes)))
+            };
+            let lines: String = [line('-', old), line('+', new)]
+                .into_iter()
+                .flatten()
+                .collect();
+            output::print(&format!("{}\n{lines}", escape_bytes(&key)));
+        })?;
+    if format == Format::Json {
+        array.finish();
+    }
+    output::note(&format!(
+        "found {} between {}",
+        counted(count, "difference"),
+        described.join(" and ")
+    ));
+    warnings
+        .iter()
+        .for_each(|warning| output::error(&warning.to_string()));
+    Ok(exit_code::success_if(warnings.is_empty()))
 }
 
 pub(crate) fn format_tables(summary: &DiffSummary) -> String {

@@ -3,8 +3,8 @@
 pub(crate) mod backup;
 pub(crate) mod backup_server;
 pub(crate) mod cluster_restore;
-pub(crate) mod completions;
 pub(crate) mod diff;
+pub(crate) mod documentation;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod export;
 pub(crate) mod hold;
@@ -12,7 +12,6 @@ pub(crate) mod hold;
 pub(crate) mod kubectl_hold;
 pub(crate) mod list;
 pub(crate) mod logbook;
-pub(crate) mod man_pages;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod manifests;
 #[cfg(feature = "kubernetes")]
@@ -33,8 +32,6 @@ pub(crate) mod runbook;
 pub(crate) mod send_backup;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod sidecar;
-#[cfg(feature = "kubernetes")]
-pub(crate) mod sidecar_credential;
 pub(crate) mod space;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod status;

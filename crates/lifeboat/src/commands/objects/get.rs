@@ -1,12 +1,19 @@
 //! Implements `etcd-lifeboat get`, which shows objects at a point in time.
 
-use super::object_output::{self, ObjectOutputArgs};
-use crate::commands::objects::raw;
-use crate::commands::objects::raw::key_selection::{RawArgs, key_range};
+use super::object_output::{self, ObjectFormat, ObjectOutputArgs};
+use super::raw_keys::{
+    JsonArray, RawArgs, base64, describe_key_range, escape_bytes, key_range, open_key_state,
+    parse_point_in_time,
+};
+use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs,
 };
+use anyhow::ensure;
+use queries::raw_keys::KeyRange;
 use queries::{GetQuery, QueryError};
+use serde_json::json;
+use std::io::Write;
 
 /// Show Kubernetes objects as they were at a point in time
 ///
@@ -42,7 +49,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.raw.raw {
         let keys = key_range(&args.objects.what, args.raw.prefix)?;
         let format = (&args.show.output, args.print_value_only);
-        return raw::get::run(&keys, &args.point, &args.source, format);
+        return get_raw(&keys, &args.point, &args.source, format);
     }
     let (history, snapshot) = args.source.open()?;
     if snapshot.is_some() && args.point.at.is_some() {
@@ -55,4 +62,55 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         at: args.point.point_in_time()?,
     };
     object_output::objects(&history, &query, args.show, args.objects.is_single_object())
+}
+
+fn get_raw(
+    keys: &KeyRange,
+    point: &PointInTimeArgs,
+    input: &HistorySourceArgs,
+    (format, is_value_only): (&ObjectFormat, bool),
+) -> anyhow::Result<u8> {
+    ensure!(
+        matches!(
+            format,
+            ObjectFormat::Table | ObjectFormat::Name | ObjectFormat::Json
+        ),
+        "with --raw, --output must be table, name or json"
+    );
+    let from = input.from.as_deref().map(|from| (from, &input.source));
+    let (state, _download) =
+        open_key_state(keys, parse_point_in_time(point)?, &input.backup_path, from)?;
+    let (mut array, mut count) = (JsonArray::default(), 0u64);
+    let uncertain = state.each(keys, &mut |entry| {
+        count += 1;
+        match format {
+            _ if is_value_only => std::io::stdout().write_all(entry.value)?,
+            ObjectFormat::Json => array.print(&json!({
+                "key": base64(entry.key),
+                "value": base64(entry.value),
+                "mod_revision": entry.revision,
+                "version": entry.version,
+                "lease": entry.lease,
+            })),
+            ObjectFormat::Name => output::print(&format!("{}\n", escape_bytes(entry.key))),
+            _ => output::print(&format!(
+                "{}\n{}\n",
+                escape_bytes(entry.key),
+                escape_bytes(entry.value)
+            )),
+        }
+        anyhow::Ok(())
+    })?;
+    std::io::stdout().flush()?;
+    if *format == ObjectFormat::Json {
+        array.finish();
+    }
+    if let Some(warning) = uncertain {
+        output::error(&warning.to_string());
+        return Ok(exit_code::FAILURE);
+    }
+    let (keys, state) = (describe_key_range(keys), state.describe());
+    ensure!(count > 0, "no key {keys} found in {state}");
+    output::note(&format!("read from {state}"));
+    Ok(exit_code::SUCCESS)
 }

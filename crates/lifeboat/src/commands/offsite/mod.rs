@@ -1,14 +1,10 @@
-//! Implements `etcd-lifeboat offsite`, with one module per subcommand.
-//!
-//! `upload` is `copy`, `download` is `fetch`, and `destination_args` defines the shared arguments.
+//! Implements `etcd-lifeboat offsite`. The module `upload` is `copy`, and `download` is `fetch`.
 
 mod destination_args;
 mod download;
-mod keygen;
-mod lifecycle;
 mod list;
-mod probe;
 mod prune;
+mod setup;
 mod upload;
 mod verify;
 
@@ -23,10 +19,10 @@ pub(crate) struct Args {
 enum Command {
     Copy(upload::Args),
     Fetch(download::Args),
-    Keygen(keygen::Args),
-    Lifecycle(lifecycle::Args),
+    Keygen(setup::KeygenArgs),
+    Lifecycle(setup::LifecycleArgs),
     List(list::Args),
-    Probe(probe::Args),
+    Probe(setup::ProbeArgs),
     Prune(prune::Args),
     Verify(verify::Args),
 }
@@ -35,10 +31,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     match args.command {
         Command::Copy(args) => upload::run(args),
         Command::Fetch(args) => download::run(args),
-        Command::Keygen(args) => keygen::run(args),
-        Command::Lifecycle(args) => lifecycle::run(args),
+        Command::Keygen(args) => setup::keygen(args),
+        Command::Lifecycle(args) => setup::lifecycle(args),
         Command::List(args) => list::run(args),
-        Command::Probe(args) => probe::run(args),
+        Command::Probe(args) => setup::probe(args),
         Command::Prune(args) => prune::run(args),
         Command::Verify(args) => verify::run(args),
     }

@@ -1,7 +1,8 @@
 //! Implements `etcd-lifeboat restore-keys`.
 
-use super::key_selection::{describe_key_range, key_range, open_key_state, parse_point_in_time};
-use super::key_value_format::escape_bytes;
+use super::raw_keys::{
+    describe_key_range, escape_bytes, key_range, open_key_state, parse_point_in_time,
+};
 use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::SourceArgs;
 use crate::cli::exit_code::{self, usage_error};

@@ -1,12 +1,16 @@
-//! Converts the flags for raw keys into a key range and a point in time.
+//! Selects and formats raw keys, for etcd without Kubernetes. Keys and values may contain
+//! arbitrary bytes.
 
-use super::key_value_format::escape_bytes;
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
+use crate::cli::output;
 use crate::commands::objects::object_output::warning_printer;
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{bail, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use queries::PointInTime;
 use queries::raw_keys::{KeyRange, PastKeyspace};
+use serde_json::Value;
 use state_view::RequestedPoint;
 use std::ffi::OsStr;
 use std::path::Path;
@@ -73,4 +77,35 @@ pub(super) fn open_key_state(
     let source = source.resolve(from, root, &std::env::temp_dir())?;
     let state = PastKeyspace::from_snapshot(&source.selected.path, &warning_printer())?;
     Ok((state, Some(source)))
+}
+
+/// Escapes bytes as a single line that is safe to print to a terminal.
+pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => output::one_line(text),
+        Err(_) => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// Encodes bytes as in the JSON output of `etcdctl`.
+pub(crate) fn base64(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// Prints a JSON array item by item, because it may not fit in memory.
+#[derive(Default)]
+pub(crate) struct JsonArray {
+    has_items: bool,
+}
+
+impl JsonArray {
+    pub(crate) fn print(&mut self, item: &Value) {
+        let separator = if self.has_items { ',' } else { '[' };
+        output::print(&format!("{separator}\n  {item}"));
+        self.has_items = true;
+    }
+
+    pub(crate) fn finish(self) {
+        output::print(if self.has_items { "\n]\n" } else { "[]\n" });
+    }
 }
