@@ -2,7 +2,7 @@
 
 use super::error::{BackupRunError, Result, write_error};
 use super::read_back;
-use super::space_guard::SpaceGuard;
+use super::reclaim_space::SpaceGuard;
 use disk::durable_file;
 use disk::durable_file::SYNC_INTERVAL_BYTES;
 use disk::progress::{NoopMonitor, SharedMonitor};

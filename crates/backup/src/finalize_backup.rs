@@ -2,10 +2,9 @@
 
 use super::control_plane_archive::archive_control_plane;
 use super::error::{BackupRunError, Result, write_error};
+use super::reclaim_space::SpaceGuard;
 use super::settings::BackupRunSettings;
 use super::snapshot_source::CapturedSnapshot;
-use super::space_guard::SpaceGuard;
-use crate::step_timings::StepTimings;
 use disk::DiskWatchdog;
 use disk::durable_file;
 use disk::progress::SharedMonitor;
@@ -21,11 +20,12 @@ use policy::metadata::{
 use repository::directory::StagingDir;
 use repository::directory::block_hashes;
 use repository::directory::file_names::{METADATA_FILE, archive_file, snapshot_file};
-use repository::verify::snapshot_metadata::snapshot_metadata;
+use repository::verify::report::snapshot_metadata;
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 use text::hex::hex;
 
 /// The size limit that readers apply to the metadata file.
@@ -63,6 +63,30 @@ impl StagingPaths {
             _ => Ok(()),
         };
         disk.run("removing a snapshot", remove).await?
+    }
+}
+
+/// The duration of each step of a backup run.
+#[derive(Clone)]
+pub(super) struct StepTimings {
+    since: Instant,
+    pub(super) took_ms: BTreeMap<String, u64>,
+}
+
+impl Default for StepTimings {
+    fn default() -> Self {
+        StepTimings {
+            since: Instant::now(),
+            took_ms: BTreeMap::new(),
+        }
+    }
+}
+
+impl StepTimings {
+    pub(super) fn end(&mut self, step: &str) {
+        let took_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.took_ms.insert(step.into(), took_ms);
+        self.since = Instant::now();
     }
 }
 

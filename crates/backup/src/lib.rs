@@ -13,11 +13,11 @@
 //!
 //! - [`node_discovery`]: discovers what to back up on this node.
 //! - `runner`: runs the stages in order.
-//! - `reclaim_space`, `space_guard`: free disk space beforehand, and protect the reserve while
+//! - `reclaim_space`: free disk space beforehand, and protect the reserve while
 //!   writing.
 //! - `snapshot_source`, `snapshot_writer`, `reflink_base`: write the snapshot, sharing unchanged
 //!   pages with an earlier one.
-//! - `metadata_queries`, [`quota`], `v2_store_check`: query the member while the snapshot is taken.
+//! - `metadata_queries`, [`quota`]: query the member while the snapshot is taken.
 //! - `verify`, `finalize_backup`, `logbook`: verify the snapshot, write its metadata and record the
 //!   result.
 //! - [`change_feed`]: feeds the change log between backups.
@@ -40,13 +40,10 @@ mod runner;
 mod settings;
 mod snapshot_source;
 mod snapshot_writer;
-mod space_guard;
-mod step_timings;
 pub mod stop_signal;
-mod v2_store_check;
 mod verify;
 
 pub use error::BackupRunError;
 pub use events::BackupRunEvent;
 pub use runner::{BackupRunner, PublishedBackup};
-pub use settings::BackupRunSettings;
+pub use settings::{BackupRunSettings, ChangeFeedSettings};

@@ -1,12 +1,16 @@
-//! Queries the quotas and checks for v2 data concurrently with the snapshot.
+//! Queries the member concurrently with the snapshot: for the quotas, and for data in etcd's v2
+//! store, which snapshots do not contain.
 
 use super::settings::BackupRunSettings;
-use super::v2_store_check;
 use crate::quota::MemberQuotas;
 use disk::DiskWatchdog;
-use etcd_client::{MemberListEntry, MemberStatus};
+use disk::regular_file::read_small;
+use etcd_client::v2_api::has_v2_keys;
+use etcd_client::{ConnectionConfig, MemberListEntry, MemberStatus};
+use etcd_file::raft::has_v2_data;
 use policy::metadata::{BackupMetadata, V2_DATA_NOTE};
 use repository::logbook::file::Logbook;
+use std::path::{Path, PathBuf};
 use tokio::task::JoinHandle;
 
 pub(super) struct MetadataQueries {
@@ -26,7 +30,7 @@ impl MetadataQueries {
             status.clone(),
             peers.into(),
         );
-        let has_v2_data = v2_store_check::detect(
+        let has_v2_data = detect_v2_data(
             status.version.clone(),
             settings.connection.clone(),
             settings.data_dir.clone(),
@@ -51,4 +55,59 @@ impl MetadataQueries {
             record.not_backed_up.push(V2_DATA_NOTE.into());
         }
     }
+}
+
+const SNAP_DIR: &str = "member/snap";
+/// Membership alone takes a few KiB, so a larger Raft snapshot must contain v2 data.
+const MAX_RAFT_SNAPSHOT_BYTES: u64 = 8 << 20;
+
+/// Queries the member for v2 keys, then checks its Raft snapshot. etcd 3.6 and later refuse to
+/// start with v2 data, so they are skipped.
+async fn detect_v2_data(
+    version: String,
+    connection: ConnectionConfig,
+    data_dir: Option<PathBuf>,
+    disk: DiskWatchdog,
+) -> bool {
+    let minor = version
+        .split('.')
+        .nth(1)
+        .and_then(|minor| minor.parse::<u32>().ok());
+    if !version.starts_with("3.") || minor.is_none_or(|minor| minor >= 6) {
+        return false;
+    }
+    if has_v2_keys(&connection).await {
+        return true;
+    }
+    let Some(dir) = data_dir else {
+        return false;
+    };
+    let read = move || raft_snapshot_has_v2_data(&dir.join(SNAP_DIR));
+    disk.run("reading the Raft snapshot", read)
+        .await
+        .unwrap_or(false)
+}
+
+/// Checks the newest intact Raft snapshot, which is the one that etcd would load.
+fn raft_snapshot_has_v2_data(dir: &Path) -> bool {
+    let files = std::fs::read_dir(dir).into_iter().flatten();
+    let paths = files.filter_map(|file| Some(file.ok()?.path()));
+    let mut snapshots: Vec<_> = paths
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "snap")
+        })
+        .collect();
+    snapshots.sort();
+    let has_data = snapshots.iter().rev().find_map(|path| {
+        let is_large = path
+            .metadata()
+            .is_ok_and(|file| file.len() > MAX_RAFT_SNAPSHOT_BYTES);
+        if is_large {
+            Some(true)
+        } else {
+            has_v2_data(&read_small(path, MAX_RAFT_SNAPSHOT_BYTES).ok()?)
+        }
+    });
+    has_data.unwrap_or(false)
 }

@@ -1,5 +1,5 @@
 //! Frees just enough space for a backup run, by removing old backups and then, if necessary, the
-//! oldest change log segments.
+//! oldest change log segments. [`SpaceGuard`] then protects the reserve while the run writes.
 //!
 //! The change log goes last because it is small and covers a week of recovery points. The oldest
 //! backup is large, and retention would remove it after the run anyway.
@@ -16,8 +16,8 @@ use disk::progress::SharedMonitor;
 use jiff::Timestamp;
 use policy::retention::rules::{BackupCandidate, BackupRemoval, removals_for_space};
 use repository::change_log::{ChangeLog, ChangeLogError};
-use repository::directory::LockedRepository;
 use repository::directory::disk_usage::DiskUsage;
+use repository::directory::{LockedRepository, Repository};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PENDING_EXPIRY_HOURS: i64 = 1;
 /// Filesystem metadata may consume some of the freed space.
 const EXPECTED_PERCENT: u64 = 90;
+/// The number of bytes between two free space checks.
+pub(crate) const SPACE_CHECK_BYTES: u64 = 64 << 20;
 
 /// Returns the space needed for a full backup, including the block hashes and the archive.
 pub(crate) fn needed_bytes(db_bytes: u64) -> u64 {
@@ -46,6 +48,31 @@ pub(crate) fn hashes_and_archive_bytes(db_bytes: u64) -> u64 {
 pub(crate) fn incremental_needed_bytes(db_bytes: u64) -> u64 {
     const CHANGED_FRACTION_DIVISOR: u64 = 8;
     needed_bytes(db_bytes / CHANGED_FRACTION_DIVISOR)
+}
+
+#[derive(Clone)]
+pub(crate) struct SpaceGuard {
+    pub(crate) repository: Repository,
+    pub(crate) reserve_bytes: u64,
+}
+
+impl SpaceGuard {
+    pub(crate) fn check(&self) -> Result<()> {
+        self.check_for(0)
+    }
+
+    /// Fails if writing `needed_bytes` would use up part of the reserve.
+    pub(crate) fn check_for(&self, needed_bytes: u64) -> Result<()> {
+        let free_bytes = self.repository.space()?.free_bytes;
+        if free_bytes < self.reserve_bytes.saturating_add(needed_bytes) {
+            return Err(BackupRunError::InsufficientSpace {
+                free_bytes,
+                needed_bytes: needed_bytes.max(SPACE_CHECK_BYTES),
+                reserve_bytes: self.reserve_bytes,
+            });
+        }
+        Ok(())
+    }
 }
 
 pub(crate) struct SpaceReclaimer<'r> {

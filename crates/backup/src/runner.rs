@@ -8,14 +8,12 @@ use super::snapshot_source::SnapshotProvider;
 use super::snapshot_source::db_file::{FileSource, MIN_DB_BYTES};
 use super::snapshot_source::defrag_detector::DefragmentationDetector;
 use super::snapshot_source::stream::StreamSource;
-use super::space_guard::SpaceGuard;
 use crate::finalize_backup::{
-    StagingPaths, VerifiedSnapshot, write_backup_metadata, write_hashes_and_archive,
+    StagingPaths, StepTimings, VerifiedSnapshot, write_backup_metadata, write_hashes_and_archive,
 };
 use crate::metadata_queries::MetadataQueries;
-use crate::reclaim_space::{SpaceReclaimer, incremental_needed_bytes, needed_bytes};
+use crate::reclaim_space::{SpaceGuard, SpaceReclaimer, incremental_needed_bytes, needed_bytes};
 use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
-use crate::step_timings::StepTimings;
 use crate::verify::{
     DailyHashCheck, SnapshotCheckOutcome, evict_from_page_cache, read_back_and_check,
 };

@@ -1,4 +1,4 @@
-//! Defines the settings of a backup run.
+//! Defines the settings of a backup run, and those for following a member's changes.
 
 use etcd_client::ConnectionConfig;
 use kubernetes_objects::encryption_config::EncryptedResources;
@@ -38,4 +38,23 @@ pub struct BackupRunSettings {
     pub reserve_bytes: Option<u64>,
     /// The rate limit for reading the snapshot back.
     pub max_bytes_per_s: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct ChangeFeedSettings {
+    pub connection: ConnectionConfig,
+    /// The member's data directory, if accessible. Used only to detect defragmentation.
+    pub data_dir: Option<PathBuf>,
+    /// The disk space to keep free, or `None` for the filesystem's default.
+    pub reserve_bytes: Option<u64>,
+}
+
+impl From<BackupRunSettings> for ChangeFeedSettings {
+    fn from(settings: BackupRunSettings) -> Self {
+        ChangeFeedSettings {
+            connection: settings.connection,
+            data_dir: settings.data_dir,
+            reserve_bytes: settings.reserve_bytes,
+        }
+    }
 }

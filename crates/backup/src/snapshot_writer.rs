@@ -9,8 +9,7 @@
 //! took 30 MiB this way, and 730 MiB without holes.
 
 use super::error::{Result, write_error};
-use super::space_guard::{SPACE_CHECK_BYTES, SpaceGuard};
-use crate::reclaim_space::hashes_and_archive_bytes;
+use crate::reclaim_space::{SPACE_CHECK_BYTES, SpaceGuard, hashes_and_archive_bytes};
 use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
 use disk::durable_file;
 use disk::durable_file::SYNC_INTERVAL_BYTES;

@@ -11,9 +11,9 @@
 //!
 //! However a follower ends, the log stays valid and one of the two methods can continue it.
 
-use super::settings::ChangeFeedSettings;
 use super::watch_buffer::{Backlog, MAX_REPLAYED_REVISIONS};
 use crate::change_feed::snapshot_catch_up::CatchUpSnapshot;
+use crate::settings::ChangeFeedSettings;
 use change_log::{
     IngestStart, LastRecordChecksum, RaftProgress, WatchBatch, WatchContinuityCheck, WatchedChange,
 };

@@ -4,6 +4,5 @@
 //! temporary snapshots.
 
 pub mod follower;
-pub mod settings;
 mod snapshot_catch_up;
 mod watch_buffer;

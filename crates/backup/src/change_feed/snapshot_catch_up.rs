@@ -4,12 +4,12 @@
 //! request. The snapshot does not become a backup: after a mass deletion, extra backups would
 //! displace the earlier ones sooner than scheduled.
 
-use super::settings::ChangeFeedSettings;
 use crate::error::BackupRunError;
+use crate::reclaim_space::SpaceGuard;
+use crate::settings::ChangeFeedSettings;
 use crate::snapshot_source::SnapshotProvider;
 use crate::snapshot_source::defrag_detector::DefragmentationDetector;
 use crate::snapshot_source::stream::StreamSource;
-use crate::space_guard::SpaceGuard;
 use change_log::IngestStart;
 use disk::progress::SharedMonitor;
 use disk::regular_file::RegularFile;

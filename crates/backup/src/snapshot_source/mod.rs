@@ -8,8 +8,8 @@ pub(crate) mod defrag_detector;
 pub(crate) mod stream;
 
 use super::error::Result;
+use super::reclaim_space::SpaceGuard;
 use super::snapshot_writer::WrittenSnapshot;
-use super::space_guard::SpaceGuard;
 use crate::reflink_base::BaseSnapshot;
 use disk::DiskWatchdog;
 use disk::progress::SharedMonitor;

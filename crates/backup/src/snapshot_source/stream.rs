@@ -11,9 +11,9 @@
 
 use super::super::error::BackupRunError;
 use super::super::snapshot_writer::SnapshotWriter;
-use super::super::space_guard::SpaceGuard;
 use super::defrag_detector::DefragmentationDetector;
 use super::{CapturedSnapshot, SnapshotProvider, stream_time_limit};
+use crate::reclaim_space::SpaceGuard;
 use crate::reflink_base::BaseSnapshot;
 use disk::progress::SharedMonitor;
 use disk::watchdog::HANG_TIMEOUT;

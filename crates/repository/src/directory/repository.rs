@@ -6,12 +6,11 @@ use super::file_names::{
     ADDITIONAL_ETCD_PREFIX, HOLD_FILE, LOCK_FILE, METADATA_FILE, PARTIAL_PREFIX, REMOVING_PREFIX,
     format_backup_name, parse_backup_time,
 };
+use super::filesystem::{FilesystemSpace, is_in_memory};
 use super::imported_backups::{self, LocalOrImported, RepositoryIdentity};
 use super::lock_file;
 use super::staging::StagingDir;
 use super::stored_backup::StoredBackup;
-use crate::directory::free_space::FilesystemSpace;
-use crate::directory::tmpfs::is_in_memory;
 use disk::durable_file;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::{BackupMetadata, Level, is_valid_origin};

@@ -1,14 +1,24 @@
 //! Builds the timeline from the backups and the change log of a repository.
 
-use super::error::TimelineError;
-use crate::change_log::{ChangeLog, taken_at};
-use crate::directory::{Repository, RepositoryEntry};
+use crate::change_log::{ChangeLog, ChangeLogError, taken_at};
+use crate::directory::{Repository, RepositoryEntry, RepositoryError};
 use crate::timeline::incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
 use crate::timeline::incarnation_matching::{IncarnationGroups, SegmentMatch, match_segments};
-use change_log::{IncarnationId, LogHistory, SegmentName};
+use change_log::{IncarnationId, LogHistory, MultiSegmentError, SegmentName};
 use jiff::Timestamp;
 use policy::metadata::Level;
 use std::collections::BTreeMap;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TimelineError {
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error(transparent)]
+    ChangeLog(#[from] ChangeLogError),
+    #[error("cannot use the change log: {0}")]
+    Damaged(#[from] MultiSegmentError),
+}
 
 /// All cluster incarnations that a node's backups and change log cover.
 pub struct Timeline {

@@ -10,15 +10,12 @@
 //! - `incarnation`: the data types and their display.
 //! - [`time_lookup`], [`object_timestamps`]: resolve timestamps and revisions.
 
-mod error;
 mod incarnation;
 mod incarnation_matching;
 mod load;
 pub mod object_timestamps;
 pub mod time_lookup;
 
-pub use error::TimelineError;
-pub use time_lookup::UnknownStateReason;
-
 pub use incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
-pub use load::Timeline;
+pub use load::{Timeline, TimelineError};
+pub use time_lookup::UnknownStateReason;

@@ -1,9 +1,8 @@
 //! Resolves a timestamp or a revision to a point in time of the cluster.
 
-use super::error::TimelineError;
 use super::object_timestamps::last_change_until;
 use crate::timeline::incarnation::{TimelineBackup, TimelinePoint};
-use crate::timeline::load::Timeline;
+use crate::timeline::load::{Timeline, TimelineError};
 use change_log::{IncarnationId, LogHistory, SegmentName, TimestampedRevision};
 use jiff::{SignedDuration, Timestamp};
 

@@ -2,7 +2,7 @@
 //!
 //! - [`snapshot`]: runs all checks of a file or a backup, using [`checksums`] and
 //!   [`hashkv_comparison`].
-//! - [`report`], [`snapshot_metadata`]: the results, for output and for the metadata.
+//! - [`report`]: the results, for output and for the metadata.
 //! - [`extract_snapshot`]: extracts compressed snapshots.
 //! - [`scrub`]: rereads and repairs retained backups.
 
@@ -12,5 +12,4 @@ pub mod hashkv_comparison;
 pub mod report;
 pub mod scrub;
 pub mod snapshot;
-pub mod snapshot_metadata;
 pub(crate) mod zip;

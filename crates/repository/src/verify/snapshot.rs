@@ -13,8 +13,8 @@ use crate::verify::checksums::{
 use crate::verify::extract_snapshot::open_snapshot;
 use crate::verify::hashkv_comparison;
 use crate::verify::hashkv_comparison::HashKvComparison;
+use crate::verify::report::snapshot_metadata;
 pub use crate::verify::report::{SnapshotDetails, VerifyCheck, VerifyReport};
-use crate::verify::snapshot_metadata::snapshot_metadata;
 use disk::direct_read::UncachedFile;
 use disk::progress::{ProgressMonitor, run_concurrently};
 use disk::regular_file::{FileOpenError, RegularFile};

@@ -2,8 +2,8 @@
 //! handles reconnects, bursts and a lost quorum.
 
 use crate::change_log::fixture::{log_in, observed_in};
+use backup::ChangeFeedSettings;
 use backup::change_feed::follower::{ChangeFeedConnection, ChangeFeedFollower};
-use backup::change_feed::settings::ChangeFeedSettings;
 use change_log::{LogRecordKind, SegmentHeader};
 use disk::DiskWatchdog;
 use disk::progress::{NoopMonitor, ProgressMonitor, SharedMonitor};
