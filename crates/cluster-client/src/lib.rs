@@ -12,7 +12,6 @@
 pub mod api_group;
 pub mod backup_request_result;
 pub mod cluster_info;
-mod config_validation;
 pub mod connect;
 pub mod crd_compatibility;
 pub mod error;
@@ -30,6 +29,5 @@ pub mod status;
 pub mod support_bundle;
 pub mod watch;
 
-pub use config_validation::InvalidClientConfig;
-pub use connect::{ConnectError, connect, with_request_timeout};
+pub use connect::{ConnectError, InvalidClientConfig, connect, with_request_timeout};
 pub use error::{ApiError, api_error_message};

@@ -2,10 +2,9 @@
 
 use crate::cache::Cache;
 use crate::context::Context;
-use crate::controllers::{crd_problems, openshift_settings_sync};
 use crate::controllers::{
-    default_backup, etcd_backup, etcd_backup_cleanup, freshness, periodic_backup,
-    saved_backup_settings, volume_provisioning, wrong_api_group,
+    crd_problems, default_backup, etcd_backup, etcd_backup_cleanup, freshness,
+    openshift_settings_sync, periodic_backup, saved_backup_settings, volume_provisioning,
 };
 use crate::install::crds;
 use crate::metrics_state::SharedMetricsState;
@@ -180,7 +179,7 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     );
     let mut tasks = JoinSet::new();
     tasks.spawn(crd_problems::run(context.clone(), cache.clone()));
-    tasks.spawn(wrong_api_group::run(context.clone()));
+    tasks.spawn(crd_problems::report_wrong_group(context.clone()));
     tasks.spawn(saved_backup_settings::run(context.clone(), cache.clone()));
     if is_own_group && context.cluster.platform == Platform::OpenShift {
         tasks.spawn(openshift_settings_sync::run(context.clone(), cache.clone()));

@@ -18,7 +18,7 @@ use crate::pods::failure_diagnosis::{
 };
 use crate::status::etcd_write_check::EtcdWriteStatus;
 use crate::status::operator_problem::OperatorHealth;
-use crate::status::{offsite_warnings, upgrade_warning};
+use crate::status::warnings;
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::StatusReason;
 use cluster_api::freshness::{NodeFreshness, NodeFreshnessInput, evaluate_node};
@@ -265,25 +265,22 @@ impl OverviewInputs {
         let offsite_statuses = || nodes.iter().filter_map(|row| row.offsite.as_ref());
         let stale = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
-            offsite_warnings::stale_problem(&row.node, offsite, now)
+            warnings::stale_problem(&row.node, offsite, now)
         });
         problems.extend(stale);
         let lost = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
             Some([
-                offsite_warnings::unrestorable_warning(&row.node, offsite),
-                offsite_warnings::duplicate_uploader_warning(&row.node, offsite),
+                warnings::unrestorable_warning(&row.node, offsite),
+                warnings::duplicate_uploader_warning(&row.node, offsite),
             ])
         });
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
         let warnings = lost
             .flatten()
             .flatten()
-            .chain(offsite_warnings::untested_key_warning(
-                offsite_statuses(),
-                now,
-            ))
-            .chain(upgrade_warning::blocked_warning(upgrades, now))
+            .chain(warnings::untested_key_warning(offsite_statuses(), now))
+            .chain(warnings::blocked_upgrade_warning(upgrades, now))
             .collect();
         ClusterOverview {
             ok: problems.is_empty() && nodes.iter().all(|row| row.state != "stale"),

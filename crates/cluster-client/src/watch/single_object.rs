@@ -1,8 +1,7 @@
 //! Watches one object by its name.
 
 use crate::lenient_decode::MaybeParsed;
-use crate::watch::backoff::watch_error_message;
-use crate::watch::watch_objects;
+use crate::watch::{watch_error_message, watch_objects};
 use futures::{Stream, StreamExt};
 use kube::Resource;
 use kube::api::Api;

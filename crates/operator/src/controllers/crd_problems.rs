@@ -1,21 +1,27 @@
-//! Reports third-party CRDs that lack fields the operator writes: once as an event and in the log,
-//! and as a condition of `Backup/default` while it exists.
+//! Reports incompatible CRDs, and objects that use the CRDs of the inactive API group.
 
 use crate::cache::Cache;
 use crate::context::{Context, ExtraStatusFields};
 use cluster_api::conditions::{ConditionType, StatusReason};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP, EtcdBackup};
 use cluster_client::api_error_message;
+use cluster_client::api_group::list_ignored_objects;
 use cluster_client::status::conditions::{ConditionUpdate, find_condition};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::reflector::ObjectRef;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 const CONDITION_FIELD_MANAGER: &str = "etcd-lifeboat-operator-api";
 const CONDITION: ConditionType = ConditionType::ApiNotSupported;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Also the grace period for a migration, during which objects exist in both groups.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Reports third-party CRDs that lack fields the operator writes: as an event, in the log, and as a
+/// condition of `Backup/default` while it exists.
+///
 /// Reports once, and again for each new `Backup/default`. The problems cannot change, because the
 /// operator exits when a CRD does.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
@@ -94,4 +100,34 @@ async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::E
     context
         .write_condition(&backup, CONDITION_FIELD_MANAGER, &update, extra)
         .await
+}
+
+/// Reports `Backup`s and `EtcdBackup`s in the inactive API group through the log, an event and the
+/// unreadable objects metric.
+pub(crate) async fn report_wrong_group(context: Arc<Context>) {
+    let mut reported = BTreeMap::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut current = BTreeMap::new();
+        for ignored in list_ignored_objects(&context.client, context.cluster.group).await {
+            let object = &ignored.object;
+            let name = format!("{:?} {:?}", object.api_version, object.name);
+            if !reported.contains_key(&name) {
+                tracing::warn!("{}", ignored.problem);
+                let reason = StatusReason::WrongApiGroup;
+                context
+                    .events
+                    .warning(object, reason, &ignored.problem)
+                    .await;
+            }
+            current.insert(name, ignored.problem);
+        }
+        context.state.update(|state| {
+            state
+                .unreadable
+                .retain(|name, _| !reported.contains_key(name));
+            state.unreadable.extend(current.clone());
+        });
+        reported = current;
+    }
 }

@@ -6,7 +6,7 @@
 //! Kubernetes releases add. The rules must also admit the pods of earlier operators, because the
 //! manifests are applied while the previous version is still running.
 
-use crate::workloads::offsite_settings;
+use crate::workloads::daemon_set::{OFFSITE_CREDENTIALS, offsite_flags};
 use crate::workloads::pod_spec::{PVC_MOUNT, READ_CAPABILITY};
 use crate::workloads::secure_metrics::{self, CERTIFICATE, POD_IP_VARIABLE, SERVER_PORT};
 use cluster_client::object_names::CONTROL_PLANE_ROLE_LABELS;
@@ -120,7 +120,7 @@ impl PodPolicy<'_> {
     /// Returns the rules that restrict what a pod executes.
     fn process_rules(&self) -> Vec<Value> {
         let repository = image_repository(self.image);
-        let mut exact_flags = offsite_settings::flags().to_vec();
+        let mut exact_flags = offsite_flags().to_vec();
         exact_flags.extend([
             format!("--backup-dir={HOST_BACKUP_DIR}"),
             format!("--backup-dir={PVC_MOUNT}"),
@@ -214,7 +214,7 @@ impl PodPolicy<'_> {
         types.sort_unstable();
         types.dedup();
         let types = json!(types);
-        let mut secrets = vec![offsite_settings::CREDENTIALS];
+        let mut secrets = vec![OFFSITE_CREDENTIALS];
         secrets.extend(self.secure_metrics.then_some(CERTIFICATE));
         let secret_names: Value = secrets.iter().map(|secret| secret.secret).collect();
         let secret_mounts = secrets.iter().map(|secret| (secret.secret, secret.mount));

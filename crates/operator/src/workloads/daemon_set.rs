@@ -2,12 +2,13 @@
 //!
 //! Its pods have no probes, because nothing in Kubernetes depends on their readiness.
 
-use super::offsite_settings;
-use super::pod_spec::{BackupTarget, backup_pod, layout_affinity, pod_template};
-use super::retention_flags::retention_flags;
+use super::pod_spec::{
+    BackupTarget, OptionalSecret, backup_pod, layout_affinity, pod_template, retention_flags,
+};
 use super::secure_metrics::{self, SERVER_PORT, add_to};
 use crate::options::OperatorOptions;
 use cluster_api::annotations::tiered_retention::tiered_retention_flags;
+use cluster_api::offsite_target::CREDENTIALS_SECRET;
 use cluster_api::validation::ValidatedBackupSpec;
 use cluster_client::cluster_info::ClusterInfo;
 use cluster_client::host_mounts::{NODE_LAYOUT_LABEL, PodHostAccess};
@@ -24,6 +25,20 @@ use platform::NodeFileLayout;
 use platform::Platform;
 use policy::retention::tiers::TieredRetentionSettings;
 use std::collections::BTreeMap;
+
+pub(crate) const OFFSITE_CREDENTIALS: OptionalSecret = OptionalSecret {
+    secret: CREDENTIALS_SECRET,
+    volume: "offsite-credentials",
+    mount: "/offsite-credentials",
+};
+
+/// The server reads the `OffsiteTarget` itself, so the operator's token cannot redirect uploads.
+pub(crate) fn offsite_flags() -> [String; 2] {
+    [
+        "--follow-offsite-target".into(),
+        format!("--offsite-credentials={}", OFFSITE_CREDENTIALS.mount),
+    ]
+}
 
 /// Returns the DaemonSet name for nodes with this layout label, or for unlabeled nodes.
 pub(crate) fn daemon_set_name(layout: Option<NodeFileLayout>) -> String {
@@ -53,7 +68,7 @@ pub(crate) fn daemon_set(
     if options.secure_metrics {
         args.extend(secure_metrics::flags(SERVER_PORT));
     }
-    args.extend(offsite_settings::flags());
+    args.extend(offsite_flags());
     args.extend(options.server_flags.iter().cloned());
     // In OpenShift's etcd namespace, keep the container name that released commands expect.
     let container = match cluster.platform {
@@ -66,7 +81,7 @@ pub(crate) fn daemon_set(
     // The backup server writes its NodeBackup with this token.
     pod.automount_service_account_token = Some(true);
     pod.affinity = Some(layout_affinity(by_label));
-    offsite_settings::CREDENTIALS.add_to(&mut pod);
+    OFFSITE_CREDENTIALS.add_to(&mut pod);
     if options.secure_metrics {
         add_to(&mut pod);
     }

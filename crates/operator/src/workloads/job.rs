@@ -4,9 +4,8 @@
 //! make the other appear to have failed too.
 
 use super::pod_spec::{
-    BackupTarget, backup_pod, live_node_tolerations, node_affinity, pod_template,
+    BackupTarget, backup_pod, live_node_tolerations, node_affinity, pod_template, retention_flags,
 };
-use super::retention_flags::retention_flags;
 use crate::options::OperatorOptions;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::EtcdBackup;

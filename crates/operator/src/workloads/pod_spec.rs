@@ -1,4 +1,4 @@
-//! Builds the scheduling, security and volume settings that the operator's pods share.
+//! Builds the scheduling, security, volume and retention settings that the operator's pods share.
 
 use crate::options::OperatorOptions;
 use cluster_client::host_mounts::{NODE_LAYOUT_LABEL, PodHostAccess};
@@ -8,12 +8,13 @@ use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, EnvVar, EnvVarSource, HostPathVolumeSource, NodeAffinity,
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectFieldSelector,
     PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec, PodTemplateSpec,
-    ResourceRequirements, SELinuxOptions, SeccompProfile, SecurityContext, Toleration, Volume,
-    VolumeMount,
+    ProjectedVolumeSource, ResourceRequirements, SELinuxOptions, SeccompProfile, SecretProjection,
+    SecurityContext, Toleration, Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::ObjectMeta;
 use platform::{HostMount, NodeFileLayout};
+use policy::retention::rules::RetentionLimit;
 use std::collections::BTreeMap;
 
 /// Where a Job's pod mounts its PersistentVolumeClaim.
@@ -84,6 +85,62 @@ pub(crate) fn host_mount(name: &str, mount: &HostMount) -> VolumeMount {
     VolumeMount {
         mount_propagation: mount.has_mounts.then(|| "HostToContainer".into()),
         ..volume_mount(name, mount.path, true)
+    }
+}
+
+/// An administrator-provided Secret that may not exist.
+pub(crate) struct OptionalSecret {
+    pub(crate) secret: &'static str,
+    pub(crate) volume: &'static str,
+    pub(crate) mount: &'static str,
+}
+
+impl OptionalSecret {
+    /// Returns a projected volume, a type that OpenShift's SCCs already allow for account tokens.
+    pub(crate) fn volume(&self) -> Volume {
+        let secret = SecretProjection {
+            name: self.secret.into(),
+            optional: Some(true),
+            items: None,
+        };
+        Volume {
+            name: self.volume.into(),
+            projected: Some(ProjectedVolumeSource {
+                sources: Some(vec![VolumeProjection {
+                    secret: Some(secret),
+                    ..VolumeProjection::default()
+                }]),
+                ..ProjectedVolumeSource::default()
+            }),
+            ..Volume::default()
+        }
+    }
+
+    pub(crate) fn volume_mount(&self) -> VolumeMount {
+        volume_mount(self.volume, self.mount, true)
+    }
+
+    /// Mounts the Secret in all containers of a pod.
+    pub(crate) fn add_to(&self, pod: &mut PodSpec) {
+        pod.volumes.get_or_insert_default().push(self.volume());
+        for container in &mut pod.containers {
+            let mounts = container.volume_mounts.get_or_insert_default();
+            mounts.push(self.volume_mount());
+        }
+    }
+}
+
+pub(crate) fn retention_flags(policy: RetentionLimit) -> Vec<String> {
+    match policy {
+        RetentionLimit::Number(number) => vec![
+            "--type=RetentionNumber".to_string(),
+            format!("--max-number-of-backups={number}"),
+        ],
+        RetentionLimit::SizeBytes(bytes) => vec![
+            "--type=RetentionSize".to_string(),
+            format!("--max-size-of-backups-gb={}", bytes >> 30),
+        ],
+        RetentionLimit::None => vec!["--type=None".to_string()],
     }
 }
 

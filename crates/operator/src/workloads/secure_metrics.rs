@@ -1,7 +1,6 @@
 //! Configures a pod to serve metrics over TLS on an additional port.
 
-use super::optional_secret_mount::OptionalSecret;
-use super::pod_spec::field_ref_env_var;
+use super::pod_spec::{OptionalSecret, field_ref_env_var};
 use k8s_openapi::api::core::v1::{EnvVar, PodSpec};
 
 pub(crate) const OPERATOR_PORT: u16 = 8443;

@@ -5,9 +5,9 @@
 
 use super::pod_spec::{
     backup_resources, host_path_volume, host_reader_security_context, in_service_tolerations,
-    node_affinity, pod_template, quantities, restricted_security_context, volume_mount,
+    node_affinity, pod_template, quantities, restricted_security_context, retention_flags,
+    volume_mount,
 };
-use super::retention_flags::retention_flags;
 use crate::options::OperatorOptions;
 use cluster_client::object_names::volume_set_name;
 use cluster_client::object_names::{
