@@ -10,7 +10,7 @@ use crate::metadata_and_cleanup::{
     CompletedRestore, MEMBER, MEMBER_NEW, RESTORE_METADATA_FILE, RestoreMetadata, files_in,
     staged_segment_path,
 };
-use crate::point_in_time::roll_forward::move_to_recovery_point;
+use crate::point_in_time::roll_database::move_to_recovery_point;
 use crate::verify::{VerificationMethod, verify_against_source};
 use disk::durable_file;
 use disk::progress::ProgressMonitor;

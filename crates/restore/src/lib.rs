@@ -26,7 +26,6 @@ pub mod new_cluster;
 pub mod newest_source;
 mod plan;
 mod point_in_time;
-mod random_id;
 mod read_objects;
 pub mod recovery_options;
 mod recovery_target;
@@ -55,24 +54,22 @@ pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, wr
 pub use error::RestoreError;
 pub use metadata_and_cleanup::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use plan::{RestorePlan, SourceCheckOptions, plan_restore};
-pub use point_in_time::describe::format_utc_and_local;
 pub use point_in_time::recovery_window::RestorableRange;
 pub use point_in_time::resolve_target::{resolve_recovery_point, restorable_ranges};
-pub use point_in_time::roll_forward::point_in_time_caveats;
-pub use random_id::random_restore_id;
+pub use point_in_time::roll_database::point_in_time_caveats;
 pub use read_objects::{
     cluster_uid, read_stored_value, read_stored_values, read_volume_attachments,
 };
 pub use recovery_options::{CandidateBackupFilter, MemberRecoveryFiles, RecoveryOptions};
 pub use recovery_target::{
-    LostChanges, PointInTimeRevision, RecoveryTarget, ResolvedRecoveryPoint,
+    LostChanges, PointInTimeRevision, RecoveryTarget, ResolvedRecoveryPoint, format_utc_and_local,
 };
 pub use refusal::RestoreRefusal;
 pub use select_snapshot::{
     INCARNATION_PROMPT, LATEST, LatestBackup, SelectSnapshotError, SelectedSnapshot,
     describe_backup, find_latest_backup, previous_verified_backup, resolve_snapshot,
 };
-pub use settings::{ClusterIdSeed, ObservedRevisionSources, RestoreSettings};
+pub use settings::{ClusterIdSeed, ObservedRevisionSources, RestoreSettings, random_restore_id};
 pub use source::RestoreSource;
 pub use stopped_member_state::StoppedMemberState;
 pub use surviving_member::{EtcdBinaryProvider, SurvivingMemberData, WalReplayedDatabase};

@@ -8,9 +8,10 @@ use crate::highest_seen_revision::choose_bump_target;
 use crate::metadata_and_cleanup;
 use crate::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
 use crate::new_cluster::token::RestoreId;
-use crate::point_in_time::changes_digest::digest_of_changes;
+use crate::recovery_target::PointInTimeRevision;
 use crate::rewrite_database::read_database_info;
 use crate::verify::{VerificationMethod, verify_against_source};
+use change_log::{KeyVersion, LogRecordKind};
 use disk::progress::ProgressMonitor;
 use disk::scratch_file;
 use etcd_file::membership::{MemberIdentity, cluster_id};
@@ -18,7 +19,10 @@ use etcd_file::new_cluster::DatabaseInfo;
 use etcd_file::snapshot_trailer::sha256;
 use jiff::Timestamp;
 use platform::etcd_version::EtcdVersion;
-use repository::directory::FilesystemSpace;
+use repository::change_log::ChangeLog;
+use repository::directory::{FilesystemSpace, Repository};
+use repository::timeline::TimelineError;
+use ring::digest::{Context, SHA256};
 use std::net::ToSocketAddrs;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -243,6 +247,45 @@ fn derive_token(
         id.bound_to(&data, revision)
     };
     Ok((id.token(&data, revision), Some(id)))
+}
+
+/// Returns the SHA-256 of the final state of each key that changed between `after` and `point`.
+/// Members restored together must get identical data, but each reads its own node's change log.
+fn digest_of_changes(point: &PointInTimeRevision, after: i64) -> Result<[u8; 32], RestoreError> {
+    let log = ChangeLog::for_repository(&Repository::open(&point.repository)?);
+    let (history, _) = log.history(log.find_incarnation(point.incarnation)?)?;
+    let mut hash = Context::new(&SHA256);
+    let mut last: Option<(Vec<u8>, Vec<u8>)> = None;
+    let state = |version: &KeyVersion<'_>| {
+        let record = version.record;
+        let mut state = record.revision.to_key().to_vec();
+        match record.kind {
+            LogRecordKind::Deletion => {}
+            _ => state.extend_from_slice(record.stored),
+        }
+        state
+    };
+    let mut add = |last: Option<(Vec<u8>, Vec<u8>)>| {
+        for part in last.iter().flat_map(|(key, state)| [key, state]) {
+            hash.update(&(part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+    };
+    let read = history.for_each_version(b"", after, point.revision, &mut |version| {
+        if version.record.revision.main > after {
+            let key = version.record.key;
+            if last.as_ref().is_some_and(|(before, _)| before != key) {
+                add(last.take());
+            }
+            last = Some((key.to_vec(), state(&version)));
+        }
+        ControlFlow::Continue(())
+    });
+    read.map_err(TimelineError::from)?;
+    add(last);
+    let mut digest = [0; 32];
+    digest.copy_from_slice(hash.finish().as_ref());
+    Ok(digest)
 }
 
 /// Checks that `needed_bytes` fit in `dir`, and returns the free space.

@@ -5,7 +5,9 @@ use crate::new_cluster::initial_cluster::InitialCluster;
 use crate::new_cluster::revision_bump::{ObservedRevision, RevisionBump};
 use crate::new_cluster::token::RestoreId;
 use crate::recovery_target::PointInTimeRevision;
+use disk::random::random_bytes;
 use platform::etcd_version::EtcdVersion;
+use std::io;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone)]
@@ -76,4 +78,8 @@ pub enum ClusterIdSeed {
         /// Whether the ID was passed on from the first restored node.
         is_given: bool,
     },
+}
+
+pub fn random_restore_id() -> io::Result<RestoreId> {
+    random_bytes().map(RestoreId::from_random)
 }

@@ -8,7 +8,7 @@ use super::source::RestoreSource;
 use crate::copy_database::clone_or_copy;
 use crate::highest_seen_revision::choose_bump_target;
 use crate::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
-use crate::point_in_time::roll_forward::move_to_recovery_point;
+use crate::point_in_time::roll_database::move_to_recovery_point;
 use crate::verify::{VerificationMethod, verify_against_source};
 use disk::durable_file;
 use disk::progress::ProgressMonitor;

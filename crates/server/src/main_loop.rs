@@ -2,9 +2,9 @@
 
 use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
 use crate::run_failure::{RunFailure, classify};
+use crate::state::ServerState;
 use crate::state::inventory::has_passed;
-use crate::state::{ServerState, locked};
-use crate::supervisor;
+use crate::supervisor::{self, locked};
 use crate::tasks::change_log::{ChangeLogTask, FINAL_FLUSH_TIMEOUT};
 use crate::tasks::defrag::Defragmenter;
 use crate::tasks::scrub::ScrubTask;

@@ -3,6 +3,7 @@
 use futures::FutureExt;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -36,6 +37,11 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
         );
         tokio::time::sleep(RESTART_DELAY).await;
     }
+}
+
+/// Locks `mutex` even if it is poisoned, because a task that panics is restarted.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Lets a test make every supervised task panic. Has no effect in release builds.

@@ -1,21 +1,25 @@
 //! Copies a node's verified backups to a volume and reports the volume's status.
 
 use crate::cluster::node_backup_status::{format_timestamp, in_cluster_client, newest_entries};
-use crate::cluster::volume_status;
 use crate::supervisor;
 use crate::tasks::scrub::ScrubTask;
 use backup::stop_signal::{StopSignal, StopSignalMonitor};
-use cluster_api::resources::VolumeStatus;
+use cluster_api::resources::{NodeBackup, VolumeStatus};
+use cluster_client::error::{api_error_message, with_timeout};
+use cluster_client::object_names::VOLUME_MANAGER;
 use disk::progress::{NoopMonitor, ProgressMonitor};
 use jiff::Timestamp;
+use kube::api::{Api, Patch, PatchParams};
+use kube::{Client, Resource};
 use policy::retention::rules::RetentionLimit;
 use repository::directory::Repository;
 use repository::transfer::volume_copy::{VolumeCopyOutcome, copy_new_backups};
+use serde_json::json;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, watch};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,6 +27,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How often the status is reported during a copy, which can outlast the operator's timeout.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How often an unchanged status is rewritten to show that the server is alive.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub struct VolumeServerOptions {
@@ -75,7 +83,7 @@ pub async fn run(
     if let (Some(node), Some(client)) = (&options.node_name, in_cluster_client()) {
         let (node, report) = (node.clone(), report.subscribe());
         supervisor::spawn("NodeBackup status reporting", move || {
-            volume_status::report_status(client.clone(), node.clone(), report.clone())
+            report_status(client.clone(), node.clone(), report.clone())
         });
     }
     tracing::info!(
@@ -231,5 +239,46 @@ fn read_status(volume: &Path) -> VolumeStatus {
         kept,
         problem,
         backups,
+    }
+}
+
+/// Writes each status change to the `NodeBackup` until the process exits.
+async fn report_status(client: Client, node: String, mut report: watch::Receiver<VolumeStatus>) {
+    let api: Api<NodeBackup> = Api::all(client);
+    let mut written: Option<(VolumeStatus, Instant)> = None;
+    while report.changed().await.is_ok() {
+        let status = report.borrow_and_update().clone();
+        let is_unchanged = written.as_ref().is_some_and(|(before, at)| {
+            let same = VolumeStatus {
+                checked_at: before.checked_at.clone(),
+                ..status.clone()
+            };
+            same == *before && at.elapsed() < HEARTBEAT_INTERVAL
+        });
+        if is_unchanged {
+            continue;
+        }
+        let patch = Patch::Apply(json!({
+            "apiVersion": NodeBackup::api_version(&()),
+            "kind": NodeBackup::kind(&()),
+            "metadata": {"name": node},
+            "status": {"volume": status},
+        }));
+        let params = PatchParams::apply(VOLUME_MANAGER).force();
+        let writing = api.patch_status(&node, &params, &patch);
+        let problem = match with_timeout(REQUEST_TIMEOUT, writing).await {
+            Ok(_) => {
+                written = Some((status, Instant::now()));
+                continue;
+            }
+            // The node's backup server creates the `NodeBackup`.
+            Err(kube::Error::Api(response)) if response.code == 404 => continue,
+            Err(error) => api_error_message(&error),
+        };
+        tracing::warn!(
+            "cannot report the volume status to NodeBackup/{node}: {problem}; this does not \
+             affect the backups themselves"
+        );
+        tokio::time::sleep(REPORT_RETRY_DELAY).await;
     }
 }

@@ -1,11 +1,12 @@
 //! Computes the recovery window: each verified backup, plus the range that the change log covers
 //! without a gap after it.
 
-use crate::point_in_time::base_backup::BaseBackup;
 use crate::recovery_target::RecoveryTarget;
-use change_log::{SegmentName, TimestampedRevision, covered_until};
+use crate::source::RestoreSource;
+use change_log::{LogHistory, SegmentName, TimestampedRevision, covered_until};
 use jiff::Timestamp;
 use repository::timeline::{Timeline, TimelineBackup};
+use std::path::PathBuf;
 use text::shell::ShellCommand;
 
 /// A contiguous range of recovery points.
@@ -13,6 +14,35 @@ use text::shell::ShellCommand;
 pub struct RestorableRange {
     pub from: TimestampedRevision,
     pub to: TimestampedRevision,
+}
+
+/// A backup that can be rolled forward.
+#[derive(Debug, Clone)]
+pub(super) struct BaseBackup {
+    pub(super) path: PathBuf,
+    pub(super) revision: i64,
+    /// The time of the snapshot, or `None` if it has no metadata.
+    pub(super) at: Option<Timestamp>,
+}
+
+/// Returns the newest backup that `history` can roll forward to `revision`.
+pub(super) fn select_base_backup<'b>(
+    history: &LogHistory<'_>,
+    bases: impl Iterator<Item = &'b BaseBackup>,
+    revision: i64,
+) -> Option<&'b BaseBackup> {
+    let names = history.segments();
+    let reaches_target = |base: &&BaseBackup| {
+        base.revision <= revision
+            && covered_until(names, base.revision).max(base.revision) >= revision
+    };
+    let mut bases: Vec<_> = bases.filter(reaches_target).collect();
+    bases.sort_by_key(|base| std::cmp::Reverse((base.revision, base.at)));
+    // Skip corrupt backups, because an older one can reach the revision too.
+    bases.into_iter().find(|base| {
+        let source = RestoreSource::open(&base.path);
+        source.is_ok_and(|source| source.is_continued_by(history).unwrap_or(false))
+    })
 }
 
 /// Returns all restorable ranges, oldest first.

@@ -1,11 +1,11 @@
 //! Resolves a time or revision to the backup and the change log range that restore it.
 
 use crate::error::RestoreError;
-use crate::point_in_time::base_backup::{BaseBackup, select_base_backup};
 use crate::point_in_time::recovery_window::{
-    RestorableRange, describe_target, ranges_from_base, suggest_nearest_points, timeline_ranges,
+    BaseBackup, RestorableRange, describe_target, ranges_from_base, select_base_backup,
+    suggest_nearest_points, timeline_ranges,
 };
-use crate::point_in_time::roll_back::uncompacted_revisions;
+use crate::point_in_time::roll_database::uncompacted_revisions;
 use crate::recovery_target::{
     LostChanges, PointInTimeRevision, RecoveryTarget, ResolvedRecoveryPoint,
 };

@@ -3,7 +3,7 @@
 
 use super::cross_check::ReferenceBackup;
 use crate::plan::SourceCheckOptions;
-use crate::point_in_time::roll_forward::point_in_time_caveats;
+use crate::point_in_time::roll_database::point_in_time_caveats;
 use crate::recovery_options::ranking::{
     RecoveryOption, RecoveryOptionSource, RecoveryOptionVerdict,
 };

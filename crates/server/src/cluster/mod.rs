@@ -3,4 +3,3 @@
 pub(crate) mod backup_watch;
 pub(crate) mod node_backup_status;
 pub(crate) mod sidecar_credential;
-pub(crate) mod volume_status;

@@ -1,7 +1,7 @@
 //! Holds the defragmentation window and the result of the last attempt.
 
-use super::mutex::locked;
 use crate::http::openmetrics::{MetricsWriter, flag, seconds};
+use crate::supervisor::locked;
 use jiff::Timestamp;
 use policy::schedule::defrag_window::DefragWindow;
 use std::fmt;

@@ -1,6 +1,5 @@
-//! Summarizes the contents of the repository as of the last scan.
+//! Summarizes the contents of the repository as of the last scan, including previous clusters.
 
-use super::previous_clusters::PreviousCluster;
 use crate::backup_plan::DEFAULT_ORIGIN;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -14,7 +13,9 @@ use repository::directory::{
     FilesystemSpace, Repository, RepositoryEntry, RepositoryEntryKind, describe_imported,
 };
 use repository::prune::tiered_retention_cost;
+use repository::timeline::Timeline;
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 /// How many of the newest backups are kept in memory for the `NodeBackup`.
 pub(crate) const MAX_LISTED_BACKUPS: usize = 20;
@@ -186,5 +187,64 @@ impl Inventory {
         self.previous_clusters
             .iter()
             .find(|previous| previous.ended_recently(now))
+    }
+}
+
+/// How long a reset or restore is reported, so that the user can check that it was intended.
+const REPORT_PERIOD: SignedDuration = SignedDuration::from_hours(7 * 24);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PreviousCluster {
+    /// The name of the cluster's newest backup.
+    pub(crate) backup: String,
+    /// A description of the incarnation for the user.
+    pub(crate) description: String,
+    pub(crate) ended: Timestamp,
+}
+
+impl PreviousCluster {
+    pub(crate) fn ended_recently(&self, now: Timestamp) -> bool {
+        now.duration_since(self.ended) < REPORT_PERIOD
+    }
+}
+
+/// Caches the previous clusters by the list of backup names, which determines them.
+#[derive(Default)]
+pub(crate) struct PreviousClusterCache(Mutex<(Vec<String>, Vec<PreviousCluster>)>);
+
+impl PreviousClusterCache {
+    /// Returns the previous clusters in `repository`, or the cached ones if it cannot be read.
+    pub(crate) fn load(
+        &self,
+        repository: &Repository,
+        entries: &[RepositoryEntry],
+    ) -> Vec<PreviousCluster> {
+        // An imported backup does not mean that etcd was restored or reset on this node.
+        let local = entries.iter().filter(|entry| !entry.is_imported());
+        let entries = &local.cloned().collect::<Vec<_>>();
+        let backups = entries.iter().filter(|entry| entry.metadata().is_some());
+        let names: Vec<_> = backups.map(|entry| entry.name.clone()).collect();
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.0 != names
+            && let Ok(timeline) = Timeline::load(repository, entries)
+        {
+            let previous = timeline
+                .incarnations()
+                .into_iter()
+                .filter_map(|(_, incarnation)| {
+                    let backup = incarnation
+                        .newest
+                        .clone()
+                        .filter(|_| !incarnation.is_running)?;
+                    let (ended, incarnation) = (incarnation.until, incarnation.to_string());
+                    Some(PreviousCluster {
+                        backup,
+                        description: incarnation,
+                        ended,
+                    })
+                });
+            *cache = (names, previous.collect());
+        }
+        cache.1.clone()
     }
 }

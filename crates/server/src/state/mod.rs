@@ -1,27 +1,24 @@
 //! Holds the server state that metrics, health checks and the `NodeBackup` report.
 //!
 //! The main loop and the background tasks update `ServerState`; readers take a `ServerStatus`
-//! snapshot. `inventory` and `previous_clusters` describe the repository, and `defrag`,
-//! `upgrade_readiness` and `uploads` hold the results of the corresponding tasks.
+//! snapshot.
 
 mod defrag;
 pub(crate) mod inventory;
-mod mutex;
-mod previous_clusters;
 pub(crate) mod upgrade_readiness;
 #[cfg_attr(not(feature = "offsite"), allow(dead_code))]
 pub(crate) mod uploads;
 
-pub(crate) use mutex::locked;
-
 use self::defrag::{DefragmentState, LastDefragmentation};
-use self::inventory::{Inventory, RetainedBackup, build_inventory, scan_additional_instance};
-use self::previous_clusters::PreviousClusterCache;
+use self::inventory::{
+    Inventory, PreviousClusterCache, RetainedBackup, build_inventory, scan_additional_instance,
+};
 use self::upgrade_readiness::UpgradeReadiness;
 use self::uploads::OffsiteState;
 use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
 use crate::http::listener::Endpoints;
 use crate::http::openmetrics;
+use crate::supervisor::locked;
 use backup::BackupRunEvent;
 use jiff::Timestamp;
 use policy::failure_reason::FailureReason;

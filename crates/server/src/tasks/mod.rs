@@ -1,7 +1,6 @@
 //! Runs background tasks alongside the main loop. Their failures never fail a backup.
 
 pub(crate) mod change_log;
-mod change_log_throttle;
 pub(crate) mod defrag;
 pub(crate) mod scrub;
 pub(crate) mod upgrade_readiness;

@@ -1,7 +1,7 @@
-//! Rolls a copied database forward by applying the change log.
+//! Rolls a copied database forward by applying the change log, or back to an earlier revision that
+//! etcd had not compacted yet.
 
 use crate::error::RestoreError;
-use crate::point_in_time::roll_back::{remove_changes, uncompacted_revisions};
 use crate::recovery_target::PointInTimeRevision;
 use crate::rewrite_database::write_rewritten_pages;
 use crate::source::RestoreSource;
@@ -14,12 +14,13 @@ use disk::regular_file::RegularFile;
 use disk::scratch_file;
 use etcd_file::bolt::{BoltFile, BoltRewrite};
 use etcd_file::check::DatabaseFileKind;
-use etcd_file::roll_forward::RollForwardWriter;
+use etcd_file::roll_forward::{RollForwardWriter, roll_back_to};
 use etcd_file::{LengthLimitedFile, ReadAt};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::ops::Range;
 use std::path::Path;
 use text::escape::counted;
 
@@ -212,6 +213,33 @@ fn add_changes(
     let finished = appender.finish(point.revision, &leases);
     let rewritten = finished.and_then(|()| rewrite.finish());
     let rewritten = rewritten.map_err(|error| failed(&error))?;
+    write_rewritten_pages(file, path, &rewritten)?;
+    Ok(rewritten.new_bytes)
+}
+
+/// Returns the uncompacted revisions that precede the snapshot's current one.
+pub(super) fn uncompacted_revisions(source: &RestoreSource) -> Result<Range<i64>, RestoreError> {
+    let damaged = |error: change_log::IngestError| RestoreError::corrupt(&source.path, error);
+    let data = source.data();
+    let database = SourceDatabase::open(&data).map_err(damaged)?;
+    Ok(database.compacted().main().max(1)..database.revision().map_err(damaged)?)
+}
+
+/// Removes the changes after `revision` from `data`, the database in `file`. Returns its new
+/// length.
+fn remove_changes(
+    revision: i64,
+    data: &dyn ReadAt,
+    (file, path): (&File, &Path),
+    ended_lease_ttl_s: i64,
+) -> Result<u64, RestoreError> {
+    let bolt = BoltFile::open(data).map_err(RestoreError::not_reached(revision))?;
+    let mut rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::not_reached(revision))?;
+    roll_back_to(&bolt, &mut rewrite, revision, ended_lease_ttl_s)
+        .map_err(RestoreError::not_reached(revision))?;
+    let rewritten = rewrite
+        .finish()
+        .map_err(RestoreError::not_reached(revision))?;
     write_rewritten_pages(file, path, &rewritten)?;
     Ok(rewritten.new_bytes)
 }
