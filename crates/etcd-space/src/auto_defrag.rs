@@ -2,8 +2,7 @@
 
 use super::error::Result;
 use crate::defrag_member::{DefragOutcome, defragment_member, move_leader};
-use crate::inspect::inspect_cluster;
-use crate::local_etcd::LocalEtcdSettings;
+use crate::inspect::{LocalEtcdSettings, inspect_cluster};
 use crate::plan::{
     AutoDefragAction, AutoDefragBlocker, ClusterSpaceUsage, has_reclaimable_space,
     is_in_defrag_slot, plan_auto_defrag,

@@ -1,17 +1,19 @@
-//! Queries the space usage of every member, without changing anything.
+//! Reaches every member from this node and queries its space usage, without changing anything.
 
 use super::error::{Result, SpaceError};
 use crate::error::bail;
-use crate::local_etcd::LocalEtcdSettings;
 use crate::plan::{
     ClusterSpaceUsage, EtcdAlarm, InspectedMember, MemberAvailability, MemberDbStatus,
     MemberUnavailableReason, ReclaimRefusal,
 };
+use backup::BackupRunSettings;
 use etcd_client::{
-    AlarmKind, MemberClient, MemberError, MemberListEntry, MemberMetrics, MemberStatus,
+    AlarmKind, ConnectionConfig, MemberClient, MemberError, MemberListEntry, MemberMetrics,
+    MemberStatus, local_metrics, peer_metrics,
 };
 use platform::Platform;
 use recovery::RecoveryError;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use text::escape::one_line;
 use tokio::task::JoinSet;
@@ -25,6 +27,39 @@ const MAX_MEMBERS: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The key under which OpenShift stores its etcd configuration.
 const OPENSHIFT_ETCD_KEY: &str = "/kubernetes.io/operator.openshift.io/etcds/cluster";
+
+/// The local member and its backup directory.
+#[derive(Clone)]
+pub struct LocalEtcdSettings {
+    pub platform: Platform,
+    pub run: BackupRunSettings,
+    pub backup_path: PathBuf,
+    /// The quota to assume for members that do not report one.
+    pub quota_bytes: Option<u64>,
+}
+
+impl LocalEtcdSettings {
+    /// Returns connection settings for another member. All members share one CA.
+    pub(super) fn connection_to(&self, endpoint: &str) -> ConnectionConfig {
+        ConnectionConfig {
+            endpoint: endpoint.into(),
+            ..self.run.connection.clone()
+        }
+    }
+
+    pub(super) async fn local_metrics(&self) -> MemberMetrics {
+        local_metrics(&self.run.connection, &self.run.metrics_urls).await
+    }
+
+    /// Fetches the metrics of member `id`. `is_here` indicates the local member.
+    pub(super) async fn metrics(&self, id: u64, is_here: bool, endpoint: &str) -> MemberMetrics {
+        if is_here {
+            self.local_metrics().await
+        } else {
+            peer_metrics(&self.connection_to(endpoint), &self.run.metrics_urls, id).await
+        }
+    }
+}
 
 /// Inspects all members, leaving `ClusterSpaceUsage::live` unset. Fails if the local member does
 /// not respond.

@@ -4,7 +4,7 @@ use super::error::{Result, SpaceError};
 use super::wait_until_ready::{inspect_when_ready, is_interrupted_by_restart};
 use crate::defrag_member::{DefragOutcome, defragment_member, move_leader};
 use crate::error::{bail, problem};
-use crate::local_etcd::LocalEtcdSettings;
+use crate::inspect::LocalEtcdSettings;
 use crate::plan::{
     ClusterSpaceUsage, DefragPauseEstimate, DefragSafetyLimits, LiveDataSize, ReclaimProgress,
     ReclaimRefusal, ReclaimStep, caveats, refusals, remaining_steps,

@@ -3,7 +3,7 @@
 use super::error::{Result, SpaceError};
 use super::wait_until_ready::inspect_when_ready;
 use crate::error::{bail, problem};
-use crate::local_etcd::LocalEtcdSettings;
+use crate::inspect::LocalEtcdSettings;
 use crate::plan::{
     ClusterSpaceUsage, DefragSafetyLimits, LiveDataSize, ReclaimProgress, ReclaimRefusal, refusals,
 };

@@ -1,8 +1,7 @@
 //! Waits for transient conditions to clear.
 
 use super::error::{Result, SpaceError};
-use crate::inspect::inspect_cluster;
-use crate::local_etcd::LocalEtcdSettings;
+use crate::inspect::{LocalEtcdSettings, inspect_cluster};
 use crate::plan::{ClusterSpaceUsage, ReclaimRefusal};
 use platform::Platform;
 use recovery::{Console, RecoveryError};

@@ -8,11 +8,13 @@ use crate::inspect::node_and_peers::{NodeSurvey, survey};
 use crate::journal::{Journal, OperationStep, RecoveryOperation};
 use crate::local_node::LocalNode;
 use crate::operations::follow_up_instructions::{other_nodes_text, pause_text};
-use crate::operations::logbook_entry::log_operation;
 use crate::preflight::checks::{check_certificates, check_node};
 use etcd_client::{MemberClient, MemberListEntry, parse_url_host};
 use jiff::Timestamp;
 use platform::control_plane::ControlPlaneComponent;
+use repository::logbook::LogbookEvent;
+use repository::logbook::event::{RestoreEvent, truncate_problem};
+use repository::logbook::file::record_event;
 use restore::{random_restore_id, read_volume_attachments};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -375,4 +377,29 @@ fn finish(runner: &mut OperationRunner<'_>) -> Result<()> {
     );
     runner.console.print(&text);
     Ok(())
+}
+
+/// Records a finished operation in the node's logbook, on a best-effort basis.
+pub(super) fn log_operation(
+    node: &LocalNode,
+    journal: &Journal,
+    undone: bool,
+    console: &dyn Console,
+) {
+    let operation = match journal.operation {
+        RecoveryOperation::Restore => "cluster-restore",
+        RecoveryOperation::RestoreFromDisk => "cluster-restore-from-disk",
+        RecoveryOperation::StandDown => "stand-down",
+        RecoveryOperation::Join => "join",
+    };
+    let event = LogbookEvent::Restore(RestoreEvent {
+        operation: operation.into(),
+        undone,
+        from: journal.backup.as_deref().map(truncate_problem),
+        revision: journal.revision,
+        data_dir: None,
+    });
+    if let Some(problem) = record_event(&node.backup_path, event) {
+        console.report(&format!("warning: {problem}"));
+    }
 }
