@@ -11,7 +11,6 @@
 //! - [`bucket`], [`lifecycle_rules`]: test a bucket, and generate its policies and rules.
 
 pub mod bucket;
-mod bucket_rule_names;
 pub mod catalog;
 pub mod decryption_test_record;
 pub mod download;

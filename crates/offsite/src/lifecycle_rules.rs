@@ -1,9 +1,8 @@
 //! Generates lifecycle rules with which a bucket deletes old backups. A rule counts days from an
 //! object's upload and knows nothing of the backups that reference it. Performs no I/O.
 
-use crate::bucket_rule_names::rule_name_for;
-use crate::format::{OffsiteRetention, ROOT, RetentionClass};
-use crate::store::{BucketProtocol, LifecycleExpiration, StoreUrl};
+use crate::format::{OffsiteRetention, ROOT, RetentionClass, short_sha256};
+use crate::store::{BucketProtocol, LifecycleExpiration, RULE_NAME_PREFIX, StoreUrl};
 use ::object_store::path::Path;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -166,9 +165,29 @@ pub fn generate_rules(url: &StoreUrl, keep: OffsiteRetention) -> Option<Generate
     })
 }
 
+/// Leaves room for the prefix and suffixes. The tightest limit is 128 characters, for IAM policies:
+/// <https://docs.aws.amazon.com/IAM/latest/APIReference/API_PutUserPolicy.html>
+const MAX_STEM_CHARS: usize = 100;
+const SUM_DIGITS: usize = 6;
+
+/// Names the policies and lifecycle rules of a destination. Each destination needs a unique name,
+/// because applying a rule replaces any other of the same name.
+pub(crate) fn rule_name_for(bucket: &str, prefix: &str) -> String {
+    let destination = format!("{bucket} {prefix}");
+    let words = destination.split(|c: char| !c.is_ascii_alphanumeric());
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    // Different destinations can yield the same words.
+    let hash = short_sha256(destination.as_bytes());
+    format!(
+        "{RULE_NAME_PREFIX}{:.MAX_STEM_CHARS$}-{hash:.SUM_DIGITS$}",
+        words.join("-")
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
 
     fn rules(url: &str) -> Value {
         let url = url.parse().unwrap();
@@ -201,5 +220,16 @@ mod tests {
             )
             .is_none()
         );
+    }
+
+    #[test]
+    fn rule_names_are_unique_per_destination() {
+        let long = ["a", "b"].map(|end| "x".repeat(200) + end);
+        let prefixes = [
+            "prod-1", "prod_1", "prod/1", "北京", "上海", &long[0], &long[1],
+        ];
+        let names = BTreeSet::from(prefixes.map(|prefix| rule_name_for("backups", prefix)));
+        assert_eq!(names.len(), prefixes.len());
+        assert!(names.iter().all(|name| name.len() <= 120));
     }
 }

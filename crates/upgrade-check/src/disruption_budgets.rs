@@ -1,8 +1,7 @@
 //! Finds PodDisruptionBudgets that keep a node from being drained.
 
 use crate::finding::{DISRUPTION_BUDGETS, FindingCertainty, UpgradeFailurePhase, UpgradeFinding};
-use crate::label_selector::selects;
-use crate::observed_object::{ObservedObject, truncate_name};
+use crate::observed_object::{ObservedObject, selects, truncate_name};
 use crate::upgrade_path::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;

@@ -16,7 +16,6 @@ mod checker;
 mod etcd_blockers;
 mod expiring_certificates;
 mod finding;
-mod label_selector;
 mod legacy_openshift_crds;
 mod node_blockers;
 mod release_removals;

@@ -8,8 +8,7 @@
 use crate::finding::{
     API_SERVICES, FindingCertainty, UpgradeFailurePhase, UpgradeFinding, WEBHOOKS,
 };
-use crate::label_selector::selects;
-use crate::observed_object::{ObservedObject, array_at, truncate_name};
+use crate::observed_object::{ObservedObject, array_at, selects, truncate_name};
 use crate::service_endpoints::{BackendState, Backends, ServiceRef, describe_problem};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;

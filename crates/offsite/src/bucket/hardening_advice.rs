@@ -1,9 +1,8 @@
 //! Generates commands that protect off-site backups from stolen credentials. Performs no I/O.
 
 use crate::bucket::credential_audit::{CredentialAudit, PermissionTestResult};
-use crate::bucket_rule_names::rule_name_for;
 use crate::format::{OffsiteRetention, ROOT, RetentionClass};
-use crate::lifecycle_rules::expiration_days;
+use crate::lifecycle_rules::{expiration_days, rule_name_for};
 use crate::store::{BucketProtocol, StoreUrl};
 use ::object_store::path::Path;
 use jiff::{SignedDuration, Timestamp};

@@ -4,10 +4,8 @@
 //! to its units. An object's name ([`OffsiteObjectKey`]) holds its lineage and expiry time.
 
 mod extents;
-mod final_backup_lineage;
 mod manifest;
 mod object_key;
-mod object_loss;
 mod pack_references;
 mod prune_rules;
 mod retention;
@@ -18,10 +16,9 @@ pub use object_key::{
     OffsiteObjectKey, OffsiteObjectKind, ROOT, UploadLineage, UploadLineageId, format_key_time,
     parse_key_time,
 };
-pub use object_loss::ObjectLossKind;
 pub use pack_references::{
-    BackupPackRanges, ObjectChecksum, PackReferences, ReferencedPack, SidecarObjectKind,
-    short_sha256, to_ranges, truncate_sha256,
+    BackupPackRanges, ObjectChecksum, ObjectLossKind, PackReferences, ReferencedPack,
+    SidecarObjectKind, short_sha256, to_ranges, truncate_sha256,
 };
 pub use prune_rules::{RequiredPacks, last_backups_of_lost_clusters, prunable_objects};
 pub use retention::{

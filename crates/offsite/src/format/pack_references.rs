@@ -1,12 +1,12 @@
-//! Records, unencrypted, which packs the backups of a lineage reference. Manifests need the private
-//! key, but restorability must be checkable without it.
+//! Records, unencrypted, which packs the backups of a lineage reference, and which are lost.
+//! Manifests need the private key, but restorability must be checkable without it.
 
 use crate::format::object_key::OffsiteObjectKey;
-use crate::format::object_loss::ObjectLossKind;
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
 use text::hex::hex;
 
 const VERSION: u32 = 1;
@@ -223,6 +223,33 @@ pub fn to_ranges(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
     ranges
 }
 
+/// The reason why a backup is not restorable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ObjectLossKind {
+    Missing,
+    Damaged,
+    /// The object must first be restored from archive storage.
+    Archived,
+}
+
+impl ObjectLossKind {
+    /// Returns whether a new upload must replace the backup. An archived one is recoverable, and
+    /// its replacement would be archived too.
+    pub(crate) fn needs_replacement(self) -> bool {
+        self != ObjectLossKind::Archived
+    }
+}
+
+impl fmt::Display for ObjectLossKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ObjectLossKind::Missing => "is missing",
+            ObjectLossKind::Damaged => "is corrupt",
+            ObjectLossKind::Archived => "is in archive storage",
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -297,5 +324,16 @@ mod tests {
             );
         }
         assert_eq!(SidecarObjectKind::parse_any_subject(object), None);
+    }
+
+    #[test]
+    fn archived_objects_need_no_replacement() {
+        let needed = [
+            ObjectLossKind::Missing,
+            ObjectLossKind::Damaged,
+            ObjectLossKind::Archived,
+        ]
+        .map(ObjectLossKind::needs_replacement);
+        assert_eq!(needed, [true, true, false]);
     }
 }

@@ -1,10 +1,9 @@
 //! Implements the HTTP client for `object_store` with hyper, which etcd-lifeboat already uses.
 
 use super::env_validation::InvalidVariable;
-use super::interface::LifecycleExpiration;
+use super::interface::{LifecycleExpiration, RULE_NAME_PREFIX};
 use super::proxy::{Proxies, ProxyConnector};
 use super::settings::{StoreSettings, StoreVariables};
-use crate::bucket_rule_names::RULE_NAME_PREFIX;
 use crate::store::listing_sanitizer::sanitize_listing;
 use ::object_store::RetryConfig;
 use ::object_store::client::{

@@ -31,6 +31,9 @@ pub struct LockedPutOutcome {
     pub version: Option<String>,
 }
 
+/// Begins the name of each rule and policy that etcd-lifeboat generates.
+pub(crate) const RULE_NAME_PREFIX: &str = "etcd-copies-";
+
 /// When a lifecycle rule deletes an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LifecycleExpiration {

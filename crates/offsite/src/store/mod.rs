@@ -14,10 +14,10 @@ mod object_store;
 mod open;
 mod proxy;
 mod s3;
-mod s3_version_deletion;
 mod settings;
 mod url;
 
+pub(crate) use interface::RULE_NAME_PREFIX;
 pub use interface::{
     LifecycleExpiration, LockedPutOutcome, PutOutcome, Store, StoreError, StoredObject,
 };

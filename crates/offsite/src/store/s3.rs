@@ -1,19 +1,27 @@
 //! Builds the clients for Amazon S3 and compatible stores.
 
-use super::http::retry_config;
-use super::object_store::{BucketClients, LockingClientFactory};
-use super::s3_version_deletion::{s3_error, version_remover};
+use super::http::{StoreConnector, retry_config};
+use super::object_store::{BucketClients, LockingClientFactory, VersionRemover};
 use super::settings::{ObjectLockMode, StoreVariables};
 use super::url::BucketProtocol;
 use crate::store::client_options::{BucketClientError, BucketClientOptions};
 use ::object_store::aws::{
-    AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum, S3ConditionalPut,
+    AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum, S3ConditionalPut,
 };
-use ::object_store::{ClientOptions, CredentialProvider};
+use ::object_store::client::{HttpConnector, HttpRequestBody};
+use ::object_store::signer::{SignedUrlOptions, Signer};
+use ::object_store::{ClientOptions, CredentialProvider, Error};
 use async_trait::async_trait;
-use http::{HeaderMap, HeaderValue};
+use bytes::Bytes;
+use futures::FutureExt;
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http_body_util::{BodyExt, Limited};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+
+const SIGNATURE_VALIDITY: Duration = Duration::from_secs(60);
+const MAX_ERROR_BYTES: usize = 64 << 10;
 
 /// The settings passed to `object_store`. Others, such as its built-in container credentials
 /// address, would make it query servers that the user did not configure.
@@ -183,6 +191,51 @@ fn with_bucket(endpoint: &str, bucket: &str) -> String {
             format!("{scheme}://{bucket}.{host}")
         }
         _ => endpoint.into(),
+    }
+}
+
+/// Signs the request by hand, because `object_store` cannot delete a version:
+/// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_DeleteObject.html>
+fn version_remover(
+    store: Arc<AmazonS3>,
+    connector: &StoreConnector,
+) -> Result<VersionRemover, Error> {
+    let client = connector.connect(&ClientOptions::new())?;
+    Ok(Box::new(move |path, version, bypass_lock| {
+        let (store, client) = (store.clone(), client.clone());
+        async move {
+            let mut options = SignedUrlOptions::new().with_query([("versionId", version)]);
+            let mut request = http::Request::delete("/");
+            if bypass_lock {
+                let name = HeaderName::from_static("x-amz-bypass-governance-retention");
+                let value = HeaderValue::from_static("true");
+                request = request.header(&name, &value);
+                options = options.with_signed_header(name, value);
+            }
+            let url = store.signed_url_opts(Method::DELETE, &path, SIGNATURE_VALIDITY, &options);
+            let request = request.uri(url.await?.as_str());
+            let request = request.body(HttpRequestBody::empty()).map_err(s3_error)?;
+            let response = client.execute(request).await.map_err(s3_error)?;
+            let status = response.status();
+            if status.is_success() {
+                return Ok(());
+            }
+            let body = Limited::new(response.into_body(), MAX_ERROR_BYTES).collect();
+            let body = body
+                .await
+                .map_or_else(|_| Bytes::new(), |body| body.to_bytes());
+            let message = String::from_utf8_lossy(&body);
+            // Match the format of `object_store` errors.
+            Err(s3_error(format!("status code: {status}: {message}")))
+        }
+        .boxed()
+    }))
+}
+
+fn s3_error(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::Generic {
+        store: "S3",
+        source: source.into(),
     }
 }
 
