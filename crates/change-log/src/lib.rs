@@ -21,11 +21,9 @@ pub mod key_index;
 mod key_index_builder;
 mod position;
 mod record;
-mod revision_coverage;
 mod revision_time_index;
 mod roll_forward_changes;
 mod same_incarnation;
-mod segment_error;
 mod segment_header;
 mod segment_merge;
 mod segment_name;
@@ -42,14 +40,12 @@ pub use key_history::{KeyVersion, LogHistory, LoggedKeyState, RevisionTimeBounds
 pub use key_index_builder::build_key_index;
 pub use position::{LogPosition, ParsePositionError};
 pub use record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES};
-pub use revision_coverage::covered_until;
 pub use roll_forward_changes::{RollForwardChanges, RollForwardError};
 pub use same_incarnation::is_same_incarnation;
-pub use segment_error::SegmentError;
 pub use segment_header::{LastRecordChecksum, RaftProgress, SegmentHeader, TimestampedRevision};
 pub use segment_merge::{MergeError, MultiSegmentCursor, MultiSegmentError, merge};
-pub use segment_name::{IncarnationId, ParseSegmentNameError, SegmentName};
-pub use segment_reader::{Segment, SegmentCursor};
+pub use segment_name::{IncarnationId, ParseSegmentNameError, SegmentName, covered_until};
+pub use segment_reader::{Segment, SegmentCursor, SegmentError};
 pub use segment_writer::SegmentWriter;
 pub use source_database::{IngestError, SourceDatabase};
 pub use watch_ingest::{

@@ -4,8 +4,8 @@
 //! counts each key's changes at startup.
 
 use crate::record::{LogRecord, LogRecordKind, has_any_prefix, without_value};
-use crate::revision_coverage::covered_until;
 use crate::segment_merge::{MultiSegmentCursor, MultiSegmentError};
+use crate::segment_name::covered_until;
 use crate::source_database::{IngestError, SourceDatabase};
 use crate::{LogHistory, LogPosition, SegmentError};
 use etcd_file::external_sort::{ExternalSorter, SortedRecords};

@@ -1,9 +1,8 @@
 //! Reads several segments as one ordered stream of records, and merges them into a new segment.
 
 use crate::record::{LogRecord, has_any_prefix};
-use crate::segment_error::SegmentError;
 use crate::segment_header::{SegmentHeader, TimestampedRevision};
-use crate::segment_reader::Segment;
+use crate::segment_reader::{Segment, SegmentError};
 use crate::segment_writer::SegmentWriter;
 use crate::windowed_segment_reader::{SegmentWindow, SharedBlockCache, window_bytes};
 use etcd_file::mvcc::Revision;

@@ -2,12 +2,12 @@
 
 use crate::SegmentName;
 use crate::record::{LogRecord, MAX_RECORD_BYTES, RecordLocation};
-use crate::segment_error::SegmentError;
 use crate::segment_header::{SegmentHeader, TimestampedRevision, VERSION};
 use crate::segment_writer::{FOOTER_BYTES, FOOTER_HEAD, MAGIC};
 use etcd_file::ReadAt;
 use etcd_file::protobuf_wire::{length_prefixed, varint};
 use std::collections::BTreeMap;
+use std::io;
 
 /// Limits the memory that a corrupt or malicious segment can demand.
 const MAX_INDEX_BYTES: usize = 32 << 20;
@@ -277,4 +277,18 @@ impl SegmentCursor<'_, '_> {
         self.location = Some(location.ok_or(UNREADABLE_RECORD)?);
         Ok(())
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SegmentError {
+    #[error("read failed: {0}")]
+    Read(#[from] io::Error),
+    #[error("the change log file is corrupt ({0})")]
+    Damaged(&'static str),
+    #[error(
+        "unsupported segment format version {found} (this binary supports up to version \
+         {known}); upgrade etcd-lifeboat"
+    )]
+    Newer { found: u32, known: u32 },
 }

@@ -4,9 +4,8 @@
 use crate::LogPosition;
 use crate::key_index::{KeyIndexError, KeyIndexValue};
 use crate::record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES, has_any_prefix, without_value};
-use crate::segment_error::SegmentError;
 use crate::segment_header::{LastRecordChecksum, RaftProgress, SegmentHeader};
-use crate::segment_reader::Segment;
+use crate::segment_reader::{Segment, SegmentError};
 use etcd_file::bolt::{
     BoltFile, BoltOpenError, BoltRewrite, Cursor, CursorError, ElementValue, RewriteError,
 };

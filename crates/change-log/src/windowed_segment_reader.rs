@@ -6,8 +6,7 @@
 //! needs no temporary file on the disk that etcd uses.
 
 use crate::record::{LogRecord, RecordLocation};
-use crate::segment_error::SegmentError;
-use crate::segment_reader::{Segment, UNREADABLE_RECORD};
+use crate::segment_reader::{Segment, SegmentError, UNREADABLE_RECORD};
 
 /// Returns the largest window size at which all segments fit in the budget. Small segments leave
 /// more for the others.

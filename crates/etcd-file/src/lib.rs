@@ -18,10 +18,10 @@
 //! - [`external_sort`]: external sorting.
 //! - [`protobuf_wire`]: protobuf encoding.
 
-mod access_error;
 pub mod bolt;
 pub mod check;
 pub mod external_sort;
+mod file_access;
 pub mod finding;
 pub mod keyspace;
 pub mod membership;
@@ -29,12 +29,11 @@ pub mod mvcc;
 pub mod new_cluster;
 pub mod protobuf_wire;
 pub mod raft;
-mod read_at;
 pub mod roll_forward;
-mod scratch_file;
 pub mod snapshot_trailer;
 
-pub use access_error::{FileAccessError, ProgressCallback};
-pub(crate) use read_at::ReadAhead;
-pub use read_at::{LengthLimitedFile, ReadAt};
-pub use scratch_file::{ScratchFileFactory, ScratchStorage};
+pub(crate) use file_access::ReadAhead;
+pub use file_access::{
+    FileAccessError, LengthLimitedFile, ProgressCallback, ReadAt, ScratchFileFactory,
+    ScratchStorage,
+};

@@ -4,7 +4,7 @@
 //! database's size is a multiple of 512 bytes, so a file with 32 extra bytes has a trailer
 //! (etcd-io/etcd: `etcdutl/snapshot/v3_snapshot.go`, `hasChecksum`).
 
-use crate::access_error::report_progress;
+use crate::file_access::report_progress;
 use crate::{FileAccessError, ProgressCallback, ReadAt};
 use ring::digest::{Context, SHA256};
 

@@ -4,8 +4,7 @@
 //! See `staging/src/k8s.io/apiserver/pkg/apis/apiserver/v1/types_encryption.go` in
 //! kubernetes/kubernetes.
 
-use crate::null_as_default;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 
 /// Far more resources, providers and keys than any real configuration has.
@@ -125,6 +124,15 @@ impl std::fmt::Display for EncryptedResources {
         }
         Ok(())
     }
+}
+
+/// Deserializes null, such as a key without a value, as the default, as Kubernetes does.
+pub fn null_as_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Default + Deserialize<'de>,
+{
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ pub mod field_diff;
 #[cfg(feature = "jsonpath")]
 pub mod jsonpath;
 mod label_selector;
-mod lenient_yaml;
 mod loss_ranking;
 mod object_key;
 mod object_kind;
@@ -25,9 +24,9 @@ pub mod stored;
 mod volume_attachments;
 
 pub use decryption::{DecryptionKeys, ENCRYPTION_CONFIGURATION};
+pub use encryption_config::null_as_default;
 pub use field_diff::{FieldChange, diff_fields};
 pub use label_selector::{InvalidLabelSelector, LabelSelector};
-pub use lenient_yaml::null_as_default;
 pub use loss_ranking::{describe_loss, is_user_change, loss_rank};
 pub use object_key::{
     ObjectIdentity, cluster_namespace_key, cluster_namespace_keys, parse_object_key,

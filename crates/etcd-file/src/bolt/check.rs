@@ -14,7 +14,7 @@ use super::freelist::{self, Freelist};
 use super::page::{Element, Page, PageError, PageKind};
 use super::page_bitmap::Bitmap;
 use super::{BoltFile, ElementValue, MAX_DEPTH, MAX_KEY_BYTES};
-use crate::access_error::report_progress;
+use crate::file_access::report_progress;
 use crate::finding::{Finding, Findings};
 use crate::{FileAccessError, ProgressCallback};
 

@@ -17,8 +17,6 @@ pub(crate) mod check;
 mod cursor;
 mod free_page_ranges;
 mod freelist;
-mod leaf_page_index;
-mod limits;
 mod meta;
 mod open;
 mod page;
@@ -29,9 +27,8 @@ pub use byte_order::ByteOrder;
 pub use check::{BucketEntry, BucketVisitor, TreeCheckStats, check};
 pub use cursor::{Cursor, CursorError};
 pub use free_page_ranges::{unused_blocks, unused_blocks_sequential};
-pub use limits::{MAX_DEPTH, MAX_KEY_BYTES, MAX_PAGES};
 pub use meta::{MetaPage, MetaPageError};
-pub use open::{BoltFile, BoltOpenError};
+pub use open::{BoltFile, BoltOpenError, MAX_DEPTH, MAX_KEY_BYTES, MAX_PAGES};
 pub use page::ElementValue;
 pub use rewrite::{
     BoltRewrite, BoltRewriteOutput, BucketAppender, BucketEntries, PagesToWrite, RewriteError,

@@ -1,8 +1,19 @@
-//! Opens a bbolt file, determining its page size, byte order and active meta.
+//! Opens a bbolt file, determining its page size, byte order and active meta, and defines the
+//! limits that it must stay within.
 
 use super::meta::META_END;
-use super::{MAX_PAGES, MetaPage, MetaPageError};
+use super::{MetaPage, MetaPageError};
 use crate::{FileAccessError, ReadAt};
+
+/// Longest key that bbolt accepts, in bytes.
+pub const MAX_KEY_BYTES: u32 = 32768;
+
+/// The maximum tree depth, including nested buckets. Real etcd trees have at most five levels.
+pub const MAX_DEPTH: usize = 64;
+
+/// The maximum number of pages that can be checked, which needs an 8 MiB bitmap. With 4 KiB pages
+/// this is 256 GiB, 32 times the largest database that etcd recommends.
+pub const MAX_PAGES: u64 = 1 << 26;
 
 /// A bbolt file whose tree can be walked.
 pub struct BoltFile<'a> {

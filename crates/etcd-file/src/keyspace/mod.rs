@@ -4,10 +4,7 @@
 //! in key order. So the records are sorted in a scratch file ([`read`]), overlaid with the changes
 //! from the WAL ([`WalReplayOutcome`]) and compared in one merge pass ([`compare`]).
 
-mod compare;
 mod error;
-mod filter_keys;
-mod key_sorter;
 mod key_state;
 mod live_keys;
 mod scan_keys;
@@ -16,13 +13,11 @@ mod value_fingerprints;
 mod value_lookup;
 mod wal_replay;
 
-pub use compare::{KeyDifference, KeyDifferenceKind, compare};
 pub use error::KeyspaceError;
-pub use filter_keys::{RecordsByRevision, select};
 pub use key_state::{KeyMetadata, MAX_KEY_BYTES};
-pub use live_keys::LiveKeys;
-pub use scan_keys::read;
+pub use live_keys::{KeyDifference, KeyDifferenceKind, LiveKeys, compare};
+pub use scan_keys::{read, select};
 pub use sorted_keys_file::SortedKeys;
 pub use value_fingerprints::{ValueFingerprinter, ValueLabelFn};
-pub use value_lookup::{KeyFilter, map_newest_values, newest_values, values_at};
+pub use value_lookup::{KeyFilter, RecordsByRevision, map_newest_values, newest_values, values_at};
 pub use wal_replay::{SkippedWalEntries, WalReplayOutcome, replay, replay_up_to};

@@ -4,7 +4,7 @@
 //! known. Otherwise a full scan is needed.
 
 use super::error::KeyspaceError;
-use crate::bolt::BoltFile;
+use crate::bolt::{BoltFile, Cursor};
 use crate::mvcc::bucket_names::KEY_BUCKET;
 use crate::mvcc::{KeyBucketError, Revision, RevisionKey, decode_record, for_each_record};
 use crate::{FileAccessError, ReadAhead, ReadAt};
@@ -113,4 +113,34 @@ pub fn values_at(
         }
     }
     Ok(values)
+}
+
+/// Looks up records by revision.
+pub struct RecordsByRevision<'b, 'f> {
+    records: Option<Cursor<'b, 'f>>,
+    max_bytes: u64,
+}
+
+impl<'b, 'f> RecordsByRevision<'b, 'f> {
+    /// Creates a reader that omits records larger than `max_bytes`.
+    pub fn new(bolt: &'b BoltFile<'f>, max_bytes: u64) -> Result<Self, KeyspaceError> {
+        let records = bolt.cursor(KEY_BUCKET)?;
+        Ok(RecordsByRevision { records, max_bytes })
+    }
+
+    /// Returns the encoded `mvccpb.KeyValue` of the put at `revision`.
+    pub fn get(&mut self, revision: Revision) -> Result<Option<Vec<u8>>, KeyspaceError> {
+        let Some(records) = &mut self.records else {
+            return Ok(None);
+        };
+        let key = revision.to_key();
+        records.seek(&key)?;
+        let Some(mut item) = records.next()? else {
+            return Ok(None);
+        };
+        if item.key != key || item.value.len() > self.max_bytes {
+            return Ok(None);
+        }
+        Ok(Some(item.value.read_all()?))
+    }
 }

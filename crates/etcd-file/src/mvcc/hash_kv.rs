@@ -8,7 +8,7 @@
 use super::ContentSummary;
 use super::bucket_names::KEY_BUCKET;
 use super::content_check::LiveRecords;
-use super::record_scan::{KeyBucketError, for_each_record};
+use super::key_value::{KeyBucketError, for_each_record};
 use crate::bolt::BoltFile;
 use crate::{FileAccessError, ProgressCallback};
 use crc32c::crc32c_append;

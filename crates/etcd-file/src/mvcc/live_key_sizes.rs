@@ -5,7 +5,7 @@
 
 use super::ContentSummary;
 use super::content_check::LiveRecords;
-use super::record_scan::{KeyBucketError, decode_record, for_each_record};
+use super::key_value::{KeyBucketError, decode_record, for_each_record};
 use crate::ProgressCallback;
 use crate::bolt::BoltFile;
 

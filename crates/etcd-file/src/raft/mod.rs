@@ -5,18 +5,15 @@
 //! - `replayable_requests`: selecting the entries to replay in a new cluster.
 //! - `snap_file`, `v2_data_detection`: writing a `.snap` file, and detecting v2 data in one.
 
-mod conf_change;
 mod protobuf;
 mod replayable_requests;
 mod snap_file;
-mod v2_data_detection;
 mod wal_reader;
 mod wal_tail;
 mod wal_writer;
 
 pub use replayable_requests::{changes_data, no_space_alarm_request};
-pub use snap_file::snapshot_file;
-pub use v2_data_detection::has_v2_data;
+pub use snap_file::{has_v2_data, snapshot_file};
 pub use wal_reader::{
     WalEnd, WalEntry, WalError, WalRecord, WalRecordError, WalSegment, read_wal, segment_number,
 };

@@ -1,7 +1,7 @@
 //! Encodes the WAL of a new cluster that starts from an existing database.
 
-use super::conf_change::{encode_add_member, encode_conf_state};
 use super::protobuf;
+use super::protobuf::{encode_add_member, encode_conf_state};
 use crate::membership::MemberIdentity;
 
 pub(super) const METADATA: u64 = 1;

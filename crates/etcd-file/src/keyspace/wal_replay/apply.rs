@@ -3,8 +3,7 @@
 use super::super::error::KeyspaceError;
 use super::super::key_state::KeyMetadata;
 use super::decode_request::{Compare, Operation, Put, Range, Request, Transaction, parse_request};
-use super::keyspace_overlay::{ReplayStore, ReplayedKey, ValueLocation};
-use super::stop_reason::ReplayHalt;
+use super::keyspace_overlay::{ReplayHalt, ReplayStore, ReplayedKey, ValueLocation};
 use crate::bolt::BoltRewrite;
 use crate::mvcc::startup_checks::{MAX_TTL_S, NO_SPACE, parse_alarm};
 use crate::raft::WalEntry;

@@ -4,7 +4,6 @@ use super::super::error::KeyspaceError;
 use super::super::key_state::{KeyMetadata, MAX_KEY_BYTES, encoded_key};
 use super::super::sorted_keys_file::SortedKeys;
 use super::decode_request::{Put, Range};
-use super::stop_reason::ReplayHalt;
 use crate::bolt::{BoltFile, ElementValue};
 use crate::keyspace::value_fingerprints::{PREFIX_BYTES, ValueFingerprinter};
 use crate::mvcc::bucket_names::{KEY_BUCKET, LEASE_BUCKET};
@@ -376,4 +375,17 @@ fn needed_bytes(key: &[u8]) -> usize {
 
 fn too_many_keys() -> ReplayHalt {
     ReplayHalt::Stop("too many changed keys to fit in memory".into())
+}
+
+/// Why a replay ends early.
+pub(super) enum ReplayHalt {
+    Failed(KeyspaceError),
+    /// The entry's effect cannot be determined.
+    Stop(String),
+}
+
+impl<E: Into<KeyspaceError>> From<E> for ReplayHalt {
+    fn from(error: E) -> Self {
+        ReplayHalt::Failed(error.into())
+    }
 }

@@ -12,7 +12,6 @@
 mod apply;
 mod decode_request;
 mod keyspace_overlay;
-mod stop_reason;
 
 use super::error::KeyspaceError;
 use super::sorted_keys_file::SortedKeys;
@@ -23,10 +22,9 @@ use crate::raft::{WalSegment, WalTail, WalTailProblem};
 use crate::{ReadAt, ScratchFileFactory};
 use apply::Applier;
 use decode_request::{Request, parse_request};
-use keyspace_overlay::ReplayStore;
 pub(super) use keyspace_overlay::ReplayedKey;
+use keyspace_overlay::{ReplayHalt, ReplayStore};
 use std::collections::{BTreeMap, BTreeSet};
-use stop_reason::ReplayHalt;
 
 /// A member applies at most about 10,000 entries before it writes its database, and accepts at most
 /// about 5,000 more.

@@ -1,9 +1,11 @@
-//! Abstracts over positioned reads.
+//! Abstracts over positioned reads and over scratch files, which hold data that exceeds the memory
+//! budget. Their errors abort an operation without implying anything about the file.
 //!
 //! Files are never memory-mapped, because truncating a mapped file kills the process.
 
 use std::cell::RefCell;
 use std::io;
+use std::ops::ControlFlow;
 
 /// A source of bytes that supports positioned reads.
 ///
@@ -150,6 +152,73 @@ impl ReadAt for ReadAhead<'_> {
 
     fn size_bytes(&self) -> io::Result<u64> {
         Ok(self.size_bytes)
+    }
+}
+
+/// A temporary file that is removed on drop.
+pub trait ScratchStorage: ReadAt {
+    /// Appends `bytes` to the file.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+}
+
+impl ScratchStorage for Vec<u8> {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// Creates scratch files when they are needed. Most databases need none.
+pub trait ScratchFileFactory {
+    /// Creates an empty scratch file.
+    fn create(&self) -> io::Result<Box<dyn ScratchStorage>>;
+}
+
+impl<F: Fn() -> io::Result<Box<dyn ScratchStorage>>> ScratchFileFactory for F {
+    fn create(&self) -> io::Result<Box<dyn ScratchStorage>> {
+        self()
+    }
+}
+
+/// An I/O error or cancellation. The file may be either intact or corrupt.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FileAccessError {
+    #[error("cannot read at offset {offset_bytes}: {source}")]
+    Read {
+        offset_bytes: u64,
+        source: io::Error,
+    },
+    #[error("cannot use the temporary file: {source}")]
+    Scratch { source: io::Error },
+    /// The [`ProgressCallback`] callback canceled the operation.
+    #[error("cancelled")]
+    Cancelled,
+}
+
+impl FileAccessError {
+    pub(crate) fn read(offset_bytes: u64) -> impl FnOnce(io::Error) -> FileAccessError {
+        move |source| FileAccessError::Read {
+            offset_bytes,
+            source,
+        }
+    }
+
+    pub(crate) fn scratch(source: io::Error) -> FileAccessError {
+        FileAccessError::Scratch { source }
+    }
+}
+
+/// Receives the number of bytes processed since the last call, and returns whether to continue.
+pub type ProgressCallback<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
+
+pub(crate) fn report_progress(
+    progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    bytes: u64,
+) -> Result<(), FileAccessError> {
+    match progress(bytes) {
+        ControlFlow::Continue(()) => Ok(()),
+        ControlFlow::Break(()) => Err(FileAccessError::Cancelled),
     }
 }
 
