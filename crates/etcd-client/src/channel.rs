@@ -1,4 +1,4 @@
-//! Opens a gRPC channel to a member, with TLS, keepalives and timeouts.
+//! Parses a member's URL and opens a gRPC channel to it, with TLS, keepalives and timeouts.
 
 use crate::error::MemberError;
 use crate::tls::pem_file::{read_certificates, read_client_certificate, read_client_key};
@@ -254,6 +254,14 @@ impl Service<Uri> for BufferedConnector {
             Ok(TokioIo::new(BufReader::with_capacity(BUFFER_BYTES, socket)))
         })
     }
+}
+
+/// Returns the host of a URL, without IPv6 brackets.
+#[must_use]
+pub fn parse_url_host(url: &str) -> &str {
+    let address = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']'])
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Fetches the HTTP (non-gRPC) endpoints of a member.
+//! Fetches the HTTP (non-gRPC) endpoints of a member, such as the member list on its peer URLs.
 
 use super::channel::{ConnectionConfig, DIAL_TIMEOUT, format_error_chain, open};
 use super::error::MemberError;
+use etcd_file::membership::StoredMember;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Bytes};
 use hyper::client::conn::http1;
@@ -9,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use std::error::Error;
 use std::future::poll_fn;
 use tokio::net::TcpStream;
-use tonic::codegen::{Service, http};
+use tonic::codegen::http;
 
 /// etcd's metrics take a few hundred KiB.
 const MAX_BYTES: usize = 16 << 20;
@@ -70,4 +71,24 @@ where
     }
     let body = Limited::new(response.into_body(), MAX_BYTES);
     Ok(body.collect().await?.to_bytes())
+}
+
+/// Asks the member at `peer_url` for its client URLs. Returns nothing on failure (etcd-io/etcd:
+/// `server/etcdserver/api/etcdhttp/peer.go`).
+///
+/// TLS URLs are skipped, because the member may accept only peer certificates and would log each
+/// rejected attempt.
+pub async fn fetch_peer_client_urls(peer_url: &str) -> Vec<String> {
+    if !peer_url.starts_with("http://") {
+        return Vec::new();
+    }
+    let connection = ConnectionConfig {
+        endpoint: peer_url.into(),
+        ..ConnectionConfig::default()
+    };
+    let body = get(&connection, "/members").await.unwrap_or_default();
+    let members: Vec<StoredMember> = serde_json::from_slice(&body).unwrap_or_default();
+    let mut members = members.into_iter();
+    let peer = members.find(|member| member.peer_urls.iter().any(|url| url == peer_url));
+    peer.map_or_else(Vec::new, |peer| peer.client_urls)
 }

@@ -1,11 +1,6 @@
 //! Provides [`MemberClient`], a client for a single etcd member. It never fails over, so every
 //! response comes from the member that was asked.
-//!
-//! - [`channel`], [`tls`]: connection setup and certificate verification.
-//! - `get_put`, `maintenance`, `membership`, [`watch`]: the gRPC calls.
-//! - `metrics`, `peer_member_list`, [`v2_api`]: the HTTP endpoints.
 
-mod alarm;
 pub mod channel;
 pub(crate) mod error;
 mod get_put;
@@ -14,26 +9,23 @@ mod inspect_revisions;
 mod maintenance;
 mod membership;
 mod metrics;
-mod peer_member_list;
 pub mod tls;
-mod url;
 pub mod v2_api;
 pub mod watch;
 
-pub use alarm::{Alarm, AlarmKind};
-pub use channel::{ConnectionConfig, EtcdCredentials};
+pub use channel::{ConnectionConfig, EtcdCredentials, parse_url_host};
 use channel::{DIAL_TIMEOUT, format_error_chain, open};
 pub use error::MemberError;
 use error::{STALL_TIMEOUT, closed_connection_hint};
+pub use http_get::fetch_peer_client_urls;
+pub use maintenance::{Alarm, AlarmKind};
 pub use metrics::{MemberMetrics, local_metrics, peer_metrics};
-pub use peer_member_list::fetch_peer_client_urls;
 use prost::Message;
 use std::time::Duration;
 pub use tls::verifier::GoCompatibleCertVerifier;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, TimeoutExpired};
-pub use url::parse_url_host;
 
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 mod api {

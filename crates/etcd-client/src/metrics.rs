@@ -1,9 +1,8 @@
 //! Reads the values that a member exposes only as metrics. They are served on the client port,
 //! unless `--listen-client-http-urls` reserves that port for gRPC, as k3s and RKE2 do.
 
-use super::channel::ConnectionConfig;
+use super::channel::{ConnectionConfig, parse_url_host};
 use super::http_get::get;
-use super::url::parse_url_host;
 use std::net::IpAddr;
 
 const QUOTA: &str = "etcd_server_quota_backend_bytes";

@@ -6,12 +6,16 @@
 //! P-521 curve, which `--auto-tls` uses (etcd-io/etcd: `SelfCert` in
 //! `client/pkg/transport/listener.go`).
 
-use crate::tls::p521::{P521_SHA256, P521_SHA384, P521_SHA512};
-use rustls::client::VerifierBuilderError;
+use ::ring::digest::{self, digest};
+use p521::ecdsa::signature::hazmat::PrehashVerifier;
+use p521::ecdsa::{DerSignature, Signature, VerifyingKey};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
-use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName,
+    SignatureVerificationAlgorithm, UnixTime, alg_id,
+};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::sync::{Arc, LazyLock};
@@ -144,6 +148,52 @@ fn allows_server_auth(certificate: &CertificateDer<'_>) -> bool {
     const EVERY: &[u8] = &[6, 4, 0x55, 0x1d, 0x25, 0];
     let has = |id: &[u8]| certificate.windows(id.len()).any(|bytes| bytes == id);
     !has(PURPOSES) || has(SERVERS) || has(EVERY)
+}
+
+const P521_SHA256: &dyn SignatureVerificationAlgorithm = &P521 {
+    hash: &digest::SHA256,
+    signature: alg_id::ECDSA_SHA256,
+};
+const P521_SHA384: &dyn SignatureVerificationAlgorithm = &P521 {
+    hash: &digest::SHA384,
+    signature: alg_id::ECDSA_SHA384,
+};
+/// The combination that TLS handshakes use.
+const P521_SHA512: &dyn SignatureVerificationAlgorithm = &P521 {
+    hash: &digest::SHA512,
+    signature: alg_id::ECDSA_SHA512,
+};
+
+/// Verifies ECDSA signatures on the P-521 curve, which ring does not support.
+#[derive(Debug)]
+struct P521 {
+    hash: &'static digest::Algorithm,
+    signature: AlgorithmIdentifier,
+}
+
+impl SignatureVerificationAlgorithm for P521 {
+    fn verify_signature(
+        &self,
+        public_key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        let verified = || {
+            let key = VerifyingKey::from_sec1_bytes(public_key).ok()?;
+            let signature = Signature::try_from(DerSignature::try_from(signature).ok()?).ok()?;
+            let hash = digest(self.hash, message);
+            key.verify_prehash(hash.as_ref(), &signature).ok()
+        };
+        verified().ok_or(InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ECDSA_P521
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.signature
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Keeps autoscalers from starting workloads that wait for data, and prevents unsafe scale-downs.
 
-use crate::plan::object_id::{ObjectId, str_at};
+use super::json_fields::str_at;
+use super::object_id::ObjectId;
 use serde_json::{Value, json};
 use text::shell::ShellCommand;
 
@@ -62,18 +63,6 @@ pub(super) fn pause_patch(scaler: &Value, id: &ObjectId) -> Option<(Value, Strin
     })
 }
 
-/// Merges `patch` into `object` recursively.
-pub(super) fn merge_into(object: &mut Value, patch: &Value) {
-    match (object, patch) {
-        (Value::Object(object), Value::Object(patch)) => {
-            for (name, value) in patch {
-                merge_into(object.entry(name).or_insert(Value::Null), value);
-            }
-        }
-        (object, patch) => *object = patch.clone(),
-    }
-}
-
 /// Returns whether reverting to `object` would be an unsafe scale-down.
 pub(super) fn is_unsafe_scale_down(object: &Value, live: &Value) -> bool {
     const POLICY: &str = "/spec/persistentVolumeClaimRetentionPolicy/whenScaled";
@@ -99,6 +88,7 @@ pub(super) fn keep_live_replicas(object: &mut Value, live: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::json_fields::merge_into;
 
     #[test]
     fn autoscalers_are_paused_at_zero() {

@@ -1,25 +1,24 @@
 //! Builds the restore plan, deciding for each object whether to create, change or skip it.
 
+use super::creation_edits::{prepare_for_create, service_account_patch, strip_metadata};
 use super::creation_order::creation_rank;
-use super::item::{ObjectAction, PlanItem, new_plan_item};
+use super::item::{
+    ObjectAction, PlanItem, autoscaling_paused_hint, crd_contents_hint, include_command,
+    namespace_contents_hint, new_plan_item, new_token_warning,
+};
+use super::json_fields::{array_items, contains_patch, merge_into, str_at};
+use super::object_id::ObjectId;
+use super::options::ObjectRestoreOptions;
 use super::overwrite_policy::{MODIFIED_BY_PREFIX, OverwritePolicy};
-use super::pvc_data_recovery::{
-    VolumeInventory, VolumeOutcome, first_used_claim, is_being_deleted, keep_binding, prepare_claim,
-};
-use super::requested_volumes::plan_named_volumes;
-use super::strip_metadata::strip_metadata;
-use super::user_hints::{
-    autoscaling_paused_hint, crd_contents_hint, include_command, namespace_contents_hint,
-    new_token_warning,
-};
-use super::{autoscalers, per_kind_edits, stateful_operators};
-use crate::plan::object_id::{ObjectId, array_items, str_at};
-use crate::plan::options::ObjectRestoreOptions;
-use crate::plan::paused_workloads::{
+use super::paused_workloads::{
     UnavailableClaims, WorkloadStart, autoscalers_to_pause, rebound_claims,
 };
-use crate::plan::strip_database_bootstrap::remove_bootstrap_source;
-use crate::plan::{one_off_tasks, skip_rules};
+use super::pvc_data_recovery::{
+    VolumeInventory, VolumeOutcome, first_used_claim, is_being_deleted, keep_binding,
+    plan_named_volumes, prepare_claim,
+};
+use super::stateful_operators::remove_bootstrap_source;
+use super::{autoscalers, one_off_tasks, skip_rules, stateful_operators};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -143,8 +142,8 @@ pub fn build_restore_plan(
                     ObjectAction::Skip("volume data is missing".into())
                 }
                 (_, None, Some(account)) if id.is("", "ServiceAccount") && !options.overwrite => {
-                    let patch = per_kind_edits::service_account_patch(&object);
-                    if per_kind_edits::contains_patch(account, &patch) {
+                    let patch = service_account_patch(&object);
+                    if contains_patch(account, &patch) {
                         ObjectAction::Skip("unchanged".into())
                     } else {
                         ObjectAction::Patch(patch)
@@ -172,7 +171,7 @@ pub fn build_restore_plan(
         );
         let deferred = strip_metadata(&mut object);
         if current.is_none() {
-            per_kind_edits::prepare_for_create(&mut object, &id, !deferred.owners.is_empty());
+            prepare_for_create(&mut object, &id, !deferred.owners.is_empty());
         }
         let mut item = PlanItem {
             action,
@@ -226,7 +225,7 @@ pub fn build_restore_plan(
                 .is_some_and(|target| stopped.contains(&target))
             && let Some((patch, resume)) = autoscalers::pause_patch(&item.object, &item.id)
         {
-            autoscalers::merge_into(&mut item.object, &patch);
+            merge_into(&mut item.object, &patch);
             item.notes.push(autoscaling_paused_hint(&resume));
         }
         if let Some(volume) = outcomes.remove(&item.id) {
@@ -364,7 +363,7 @@ pub fn strip_server_fields(object: &mut Value) {
     let id = ObjectId::from_object(object);
     strip_metadata(object);
     // No owner will set the replica count, so keep it.
-    per_kind_edits::prepare_for_create(object, &id, false);
+    prepare_for_create(object, &id, false);
     if id.is("", "PersistentVolumeClaim") {
         prepare_claim(object, &VolumeOutcome::Unbound);
     }

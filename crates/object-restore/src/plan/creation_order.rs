@@ -1,6 +1,6 @@
 //! Defines the order in which objects are created.
 
-use crate::plan::object_id::ObjectId;
+use super::object_id::ObjectId;
 
 /// Returns the position of an object's kind in the creation order.
 ///

@@ -2,7 +2,7 @@
 //!
 //! Two volumes on the same disk would let two pods write to one filesystem and corrupt it.
 
-use crate::plan::object_id::str_at;
+use super::json_fields::str_at;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //! syncing.
 
 use super::item::{ObjectAction, PlanItem};
-use crate::plan::object_id::str_at;
+use super::json_fields::str_at;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use text::shell::{ShellCommand, quote};

@@ -1,19 +1,7 @@
 //! Identifies a Kubernetes object independently of its UID and API version.
 
+use super::json_fields::str_at;
 use serde_json::Value;
-
-/// Returns the string at a JSON pointer, or `""` if there is none.
-#[must_use]
-pub fn str_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
-    let value = object.pointer(pointer);
-    value.and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Returns the items of the array at a JSON pointer, if there is one.
-pub(crate) fn array_items<'v>(object: &'v Value, pointer: &str) -> std::slice::Iter<'v, Value> {
-    let items = object.pointer(pointer).and_then(Value::as_array);
-    items.map(|items| items.iter()).unwrap_or_default()
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectId {

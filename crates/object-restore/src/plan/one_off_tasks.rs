@@ -3,7 +3,8 @@
 //! Controllers track progress in the status, which a recreated object lacks, so the task would run
 //! again. These objects are skipped whether or not the task had finished.
 
-use crate::plan::object_id::{ObjectId, str_at};
+use super::json_fields::str_at;
+use super::object_id::ObjectId;
 use serde_json::Value;
 
 /// One-off kinds that are matched by both group and kind.

@@ -1,6 +1,6 @@
 //! Defines the user's options for an object restore.
 
-use crate::plan::object_id::ObjectId;
+use super::object_id::ObjectId;
 
 #[derive(Debug, Clone, Default)]
 pub struct ObjectRestoreOptions {

@@ -1,9 +1,9 @@
 //! Decides which existing objects are reverted to their old content.
 
 use super::autoscalers::{is_unsafe_scale_down, keep_live_replicas, scale_target};
+use super::object_id::ObjectId;
+use super::options::ObjectRestoreOptions;
 use super::revert_fields::{FieldRevertResult, MergeOptions, UnrevertedField, merge};
-use crate::plan::object_id::ObjectId;
-use crate::plan::options::ObjectRestoreOptions;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

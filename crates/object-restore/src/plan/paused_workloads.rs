@@ -2,10 +2,10 @@
 //! empty disk.
 
 use super::autoscalers;
-use super::per_kind_edits;
+use super::json_fields::{merge_into, str_at};
+use super::object_id::ObjectId;
+use super::options::ObjectRestoreOptions;
 use super::pvc_data_recovery::{VolumeInventory, VolumeOutcome, first_used_claim, used_claims};
-use crate::plan::object_id::{ObjectId, str_at};
-use crate::plan::options::ObjectRestoreOptions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::{ShellCommand, quote};
@@ -156,13 +156,13 @@ impl UnavailableClaims {
         } else {
             return WorkloadStart::Now;
         };
-        match per_kind_edits::stop_workload(object, id) {
-            per_kind_edits::WorkloadStop::Stopped(start) => WorkloadStart::Later(Some(format!(
+        match stop_workload(object, id) {
+            WorkloadStop::Stopped(start) => WorkloadStart::Later(Some(format!(
                 "will not be started because {reason}. {remedy}, then start the workload with: {start}"
             ))),
-            per_kind_edits::WorkloadStop::AlreadyStopped => WorkloadStart::Later(None),
-            per_kind_edits::WorkloadStop::Unsupported if options.includes(id) => WorkloadStart::Now,
-            per_kind_edits::WorkloadStop::Unsupported => WorkloadStart::Never(reason),
+            WorkloadStop::AlreadyStopped => WorkloadStart::Later(None),
+            WorkloadStop::Unsupported if options.includes(id) => WorkloadStart::Now,
+            WorkloadStop::Unsupported => WorkloadStart::Never(reason),
         }
     }
 }
@@ -202,4 +202,57 @@ pub(super) fn rebound_claims(past: &[Value], live: &BTreeMap<ObjectId, Value>) -
                 .is_some_and(|current| volume(current) != old_volume)
     });
     rebound.map(|(id, _)| (id.namespace, id.name)).collect()
+}
+
+enum WorkloadStop {
+    /// The workload is stopped, and this command starts it.
+    Stopped(String),
+    /// The workload was already stopped.
+    AlreadyStopped,
+    Unsupported,
+}
+
+/// Scales a workload to zero or suspends it.
+fn stop_workload(object: &mut Value, id: &ObjectId) -> WorkloadStop {
+    let kubectl = |program| {
+        ShellCommand::new(program)
+            .arg(id)
+            .option("-n", &id.namespace)
+    };
+    let is_scaled_job = id.is("keda.sh", "ScaledJob");
+    if is_scaled_job && let Some(metadata) = object.get_mut("metadata") {
+        let name = "autoscaling.keda.sh/paused";
+        merge_into(metadata, &json!({"annotations": {name: "true"}}));
+        return WorkloadStop::Stopped(kubectl("kubectl annotate").arg(format!("{name}-")).into());
+    }
+    let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
+        return WorkloadStop::Unsupported;
+    };
+    if id.is("batch", "CronJob") || id.is("batch", "Job") {
+        if spec.insert("suspend".into(), true.into()) == Some(Value::Bool(true)) {
+            return WorkloadStop::AlreadyStopped;
+        }
+        let patch = json!({"spec": {"suspend": false}});
+        return WorkloadStop::Stopped(kubectl("kubectl patch").option("-p", patch).into());
+    }
+    let is_scalable = [
+        "Deployment",
+        "StatefulSet",
+        "ReplicaSet",
+        "ReplicationController",
+    ]
+    .contains(&id.kind.as_str());
+    // Custom workloads, such as Argo Rollouts, can also have a replica count.
+    if !(is_scalable || id.is_custom() && spec.contains_key("replicas")) {
+        return WorkloadStop::Unsupported;
+    }
+    let replicas = spec.insert("replicas".into(), 0.into());
+    match replicas.and_then(|number| number.as_i64()).unwrap_or(1) {
+        0 => WorkloadStop::AlreadyStopped,
+        replicas => WorkloadStop::Stopped(
+            kubectl("kubectl scale")
+                .option("--replicas=", replicas)
+                .into(),
+        ),
+    }
 }

@@ -1,7 +1,7 @@
 //! Finds the objects that a workload's pods need in order to start.
 
-use super::per_kind_edits::pod_spec;
-use crate::plan::object_id::{ObjectId, array_items, str_at};
+use super::json_fields::{array_items, str_at};
+use super::object_id::ObjectId;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -47,6 +47,21 @@ pub fn required_objects(workload: &Value) -> BTreeSet<ObjectId> {
         }
     }
     required
+}
+
+pub(super) fn pod_spec(object: &Value) -> Option<&Value> {
+    [
+        "/spec/jobTemplate/spec/template/spec",
+        "/spec/jobTargetRef/template/spec",
+        "/spec/template/spec",
+    ]
+    .iter()
+    .find_map(|pointer| object.pointer(pointer))
+    .or_else(|| {
+        object
+            .get("spec")
+            .filter(|_| str_at(object, "/kind") == "Pod")
+    })
 }
 
 #[cfg(test)]

@@ -1,9 +1,12 @@
-//! Determines what happens to the data behind each PersistentVolumeClaim.
+//! Determines what happens to the data behind each PersistentVolumeClaim and requested volume.
 
+use super::creation_edits::strip_metadata;
 use super::disk_identity;
-use super::per_kind_edits::{pod_spec, remove_field};
-use super::strip_metadata::{remove_annotations, strip_metadata};
-use crate::plan::object_id::{ObjectId, str_at};
+use super::item::{ObjectAction, PlanItem, new_plan_item};
+use super::json_fields::{remove_annotations, remove_field, str_at};
+use super::object_id::ObjectId;
+use super::options::ObjectRestoreOptions;
+use super::pod_dependencies::pod_spec;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
@@ -388,6 +391,46 @@ pub(super) fn used_claims<'c>(
         .map(|(_, claim)| claim.as_str())
         .filter(|claim| is_used(claim))
         .collect()
+}
+
+/// Plans the PersistentVolumes that the user requests by name. All others are restored with their
+/// claims.
+pub(super) fn plan_named_volumes(
+    options: &ObjectRestoreOptions,
+    volumes: &VolumeInventory<'_>,
+    planned: &[PlanItem],
+) -> Vec<PlanItem> {
+    let names = options.volumes.iter().filter(|name| {
+        let id = ObjectId::for_volume(name);
+        volumes.past.contains_key(name.as_str()) && planned.iter().all(|item| item.id != id)
+    });
+    let item = |name: &String| {
+        let leave_out = |reason: String| (ObjectAction::Skip(reason), Value::Null);
+        let mut notes = Vec::new();
+        let (action, object) = match volumes.live.get(name.as_str()) {
+            Some(live) if is_being_deleted(live) && !has_retain_policy(live) => {
+                notes.push(
+                    "the volume is being deleted; its reclaim policy will be set to Retain \
+                     to preserve the data"
+                        .into(),
+                );
+                let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+                (ObjectAction::Patch(patch), Value::Null)
+            }
+            Some(_) => leave_out("already present".into()),
+            None => match volumes.outcome_for_deleted_volume(name) {
+                VolumeOutcome::Recreate { volume } => (ObjectAction::Create, volume),
+                VolumeOutcome::Blocked { reason, .. } | VolumeOutcome::Empty(reason) => {
+                    leave_out(reason)
+                }
+                _ => leave_out("cannot determine whether the underlying disk still exists".into()),
+            },
+        };
+        let mut item = new_plan_item(ObjectId::for_volume(name), action, object);
+        item.notes = notes;
+        item
+    };
+    names.map(item).collect()
 }
 
 #[cfg(test)]

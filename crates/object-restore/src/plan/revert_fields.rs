@@ -3,9 +3,9 @@
 //! Fields set by users get their old values. Fields set by controllers are kept, because they
 //! reflect the current state of the cluster.
 
-use crate::plan::field_managers::{FieldManagers, FieldOwner, ListKeys};
-use crate::plan::field_precedence::{MergeSide, forced_side};
-use crate::plan::object_id::{ObjectId, str_at};
+use super::field_managers::{FieldManagers, FieldOwner, ListKeys};
+use super::json_fields::{set_or_remove, str_at};
+use super::object_id::ObjectId;
 use kubernetes_objects::field_diff::join_field_path;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -89,13 +89,6 @@ fn union_of_keys<'o>(
         .flat_map(Map::keys)
         .collect();
     names.into_iter()
-}
-
-fn set_or_remove(object: &mut Map<String, Value>, name: &str, value: Option<Value>) {
-    match value {
-        Some(value) => object.insert(name.into(), value),
-        None => object.remove(name),
-    };
 }
 
 /// The managers of one path in the old and the live object.
@@ -341,6 +334,59 @@ fn key_entries(list: Vec<Value>, entries: &ListKeys) -> Option<Vec<(String, Valu
         let named = list.into_iter().map(|entry| (name_of(&entry), entry));
         named.collect()
     })
+}
+
+enum MergeSide {
+    Old,
+    Live,
+}
+
+/// Returns the side that always wins for `path`, regardless of its manager, if any.
+///
+/// `is_present` is whether the live object has the field, and `is_token` whether the object is a
+/// ServiceAccount token Secret.
+fn forced_side(path: &str, id: &ObjectId, is_present: bool, is_token: bool) -> Option<MergeSide> {
+    let is = |group: &str, kind: &str| id.is(group, kind);
+    // A Deployment numbers its rollouts with this annotation.
+    if path == "metadata.annotations[deployment.kubernetes.io/revision]" {
+        return Some(MergeSide::Live);
+    }
+    // Reverting a restart annotation would only restart the pods.
+    let is_restart = path.ends_with("annotations[kubectl.kubernetes.io/restartedAt]")
+        || path.ends_with("annotations[cattle.io/timestamp]");
+    if is_restart && path.contains("template") {
+        return Some(MergeSide::Live);
+    }
+    // Each pod has its own token volume.
+    let is_account = path.starts_with("spec.volumes[kube-api-access-")
+        || path.contains(".volumeMounts[/var/run/secrets/kubernetes.io/serviceaccount]");
+    if is_account && is("", "Pod") {
+        return Some(MergeSide::Live);
+    }
+    let is_binding = path.starts_with("metadata.annotations[pv.kubernetes.io/")
+        || path.starts_with("metadata.annotations[volume.kubernetes.io/")
+        || path.starts_with("metadata.annotations[volume.beta.kubernetes.io/");
+    let is_live = match path {
+        // A claim becomes `Lost` if it names the volume of a deleted predecessor.
+        "spec.volumeName" => is("", "PersistentVolumeClaim"),
+        "spec.claimRef" => is("", "PersistentVolume"),
+        "spec.finalizers" => is("", "Namespace"),
+        "spec.clusterIP" | "spec.clusterIPs" | "spec.healthCheckNodePort" => {
+            is("", "Service") && is_present
+        }
+        // Reverting this would rerun a finished sync.
+        "operation" => is("argoproj.io", "Application"),
+        "data" | "metadata.annotations[kubernetes.io/service-account.uid]" => is_token,
+        _ => is_binding && (is("", "PersistentVolumeClaim") || is("", "PersistentVolume")),
+    };
+    if is_live {
+        return Some(MergeSide::Live);
+    }
+    // The API server allocated these, but firewalls and load balancers may refer to them.
+    let is_address = path == "spec.clusterIP"
+        || path == "spec.clusterIPs"
+        || path.starts_with("spec.ports[") && path.ends_with("].nodePort");
+    (is("", "Service") && is_address).then_some(MergeSide::Old)
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Handles cluster IPs and node ports that have been allocated to another Service.
 
-use super::per_kind_edits::remove_field;
-use crate::plan::object_id::str_at;
+use super::json_fields::{remove_field, str_at};
 use serde_json::Value;
 
 /// Returns the Service without the allocation that the API server rejected, and a note for the

@@ -1,7 +1,7 @@
 //! Decides which objects to skip because controllers recreate them or restoring them is unsafe.
 
-use crate::plan::object_id::ObjectId;
-use crate::plan::options::ObjectRestoreOptions;
+use super::object_id::ObjectId;
+use super::options::ObjectRestoreOptions;
 use serde_json::Value;
 
 /// Kinds that describe current state or belong to a kubelet.

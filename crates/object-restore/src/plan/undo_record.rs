@@ -1,7 +1,8 @@
 //! Records a write to an object so that it can be undone if nobody has changed the object since.
 
 use super::creation_order::creation_rank;
-use crate::plan::object_id::{ObjectId, str_at};
+use super::json_fields::str_at;
+use super::object_id::ObjectId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 

@@ -1,15 +1,61 @@
-//! Adjusts objects of specific kinds so that they can be recreated.
+//! Edits an object so that it can be recreated: strips the metadata that must not carry over, and
+//! adjusts specific kinds.
 
-use super::strip_metadata::remove_annotations;
-use crate::plan::object_id::{ObjectId, str_at};
+use super::json_fields::{remove_annotations, remove_field, str_at};
+use super::object_id::ObjectId;
 use serde_json::{Map, Value, json};
-use text::shell::ShellCommand;
 
-/// Removes `field` from the map at the JSON pointer `parent`.
-pub(super) fn remove_field(object: &mut Value, parent: &str, field: &str) {
-    if let Some(parent) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
-        parent.remove(field);
+/// The API server reassigns or rejects these fields.
+const SERVER_ASSIGNED_FIELDS: [&str; 9] = [
+    "uid",
+    "resourceVersion",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "generation",
+    "generateName",
+    "selfLink",
+    "managedFields",
+];
+/// These finalizers would set the propagation policy of the next deletion.
+const DELETION_FINALIZERS: [&str; 2] = ["foregroundDeletion", "orphan"];
+
+/// Fields that are removed before an object is created, and restored afterward.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct DeferredFields {
+    /// Without these, the restore would own every field, and Argo CD or Flux could not remove any.
+    pub(super) managed_fields: Vec<Value>,
+    pub(super) owners: Vec<Value>,
+    /// Some third-party controllers keep their state here.
+    pub(super) status: Option<Value>,
+}
+
+/// Removes the status and the metadata that a new object cannot have.
+pub(super) fn strip_metadata(object: &mut Value) -> DeferredFields {
+    let list = |value: Option<Value>| match value {
+        Some(Value::Array(items)) => items,
+        _ => Vec::new(),
+    };
+    let mut deferred = DeferredFields::default();
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        deferred.managed_fields = list(metadata.remove("managedFields"));
+        deferred.owners = list(metadata.remove("ownerReferences"));
+        for field in SERVER_ASSIGNED_FIELDS {
+            metadata.remove(field);
+        }
+        let finalizers = metadata.get_mut("finalizers").and_then(Value::as_array_mut);
+        if let Some(finalizers) = finalizers {
+            finalizers.retain(|finalizer| {
+                finalizer
+                    .as_str()
+                    .is_none_or(|finalizer| !DELETION_FINALIZERS.contains(&finalizer))
+            });
+        }
     }
+    deferred.status = object
+        .as_object_mut()
+        .and_then(|object| object.remove("status"));
+    deferred
 }
 
 /// Adjusts an object of a built-in kind so that the API server accepts it as new.
@@ -80,88 +126,6 @@ fn prepare_job(object: &mut Value) {
                 remove_field(object, pointer, label);
             }
         }
-    }
-}
-
-pub(super) enum WorkloadStop {
-    /// The workload is stopped, and this command starts it.
-    Stopped(String),
-    /// The workload was already stopped.
-    AlreadyStopped,
-    Unsupported,
-}
-
-/// Scales a workload to zero or suspends it.
-pub(super) fn stop_workload(object: &mut Value, id: &ObjectId) -> WorkloadStop {
-    let kubectl = |program| {
-        ShellCommand::new(program)
-            .arg(id)
-            .option("-n", &id.namespace)
-    };
-    let is_scaled_job = id.is("keda.sh", "ScaledJob");
-    if is_scaled_job && let Some(metadata) = object.get_mut("metadata") {
-        let name = "autoscaling.keda.sh/paused";
-        super::autoscalers::merge_into(metadata, &json!({"annotations": {name: "true"}}));
-        return WorkloadStop::Stopped(kubectl("kubectl annotate").arg(format!("{name}-")).into());
-    }
-    let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
-        return WorkloadStop::Unsupported;
-    };
-    if id.is("batch", "CronJob") || id.is("batch", "Job") {
-        if spec.insert("suspend".into(), true.into()) == Some(Value::Bool(true)) {
-            return WorkloadStop::AlreadyStopped;
-        }
-        let patch = json!({"spec": {"suspend": false}});
-        return WorkloadStop::Stopped(kubectl("kubectl patch").option("-p", patch).into());
-    }
-    let is_scalable = [
-        "Deployment",
-        "StatefulSet",
-        "ReplicaSet",
-        "ReplicationController",
-    ]
-    .contains(&id.kind.as_str());
-    // Custom workloads, such as Argo Rollouts, can also have a replica count.
-    if !(is_scalable || id.is_custom() && spec.contains_key("replicas")) {
-        return WorkloadStop::Unsupported;
-    }
-    let replicas = spec.insert("replicas".into(), 0.into());
-    match replicas.and_then(|number| number.as_i64()).unwrap_or(1) {
-        0 => WorkloadStop::AlreadyStopped,
-        replicas => WorkloadStop::Stopped(
-            kubectl("kubectl scale")
-                .option("--replicas=", replicas)
-                .into(),
-        ),
-    }
-}
-
-pub(super) fn pod_spec(object: &Value) -> Option<&Value> {
-    [
-        "/spec/jobTemplate/spec/template/spec",
-        "/spec/jobTargetRef/template/spec",
-        "/spec/template/spec",
-    ]
-    .iter()
-    .find_map(|pointer| object.pointer(pointer))
-    .or_else(|| {
-        object
-            .get("spec")
-            .filter(|_| str_at(object, "/kind") == "Pod")
-    })
-}
-
-/// Returns whether applying `patch` would leave the object unchanged.
-pub(super) fn contains_patch(object: &Value, patch: &Value) -> bool {
-    match (object, patch) {
-        (Value::Object(object), Value::Object(patch)) => patch.iter().all(|(name, value)| {
-            let is_empty = value.as_object().is_some_and(Map::is_empty);
-            is_empty
-                || object
-                    .get(name)
-                    .is_some_and(|current| contains_patch(current, value))
-        }),
-        _ => object == patch,
     }
 }
 
