@@ -30,6 +30,14 @@ pub(crate) fn advice_passes_them_to_kubectl_unchanged(cluster: &OperatorCluster)
     let advice = plan.lines().find_map(|line| line.split_once(" first: "));
     let (_, command) = advice.unwrap_or_else(|| panic!("no advice in {plan}"));
 
+    // The advice has no connection flags, so the plan warns if this command had any.
+    const WARNING: &str = "use your current kubectl context";
+    assert!(!plan.contains(WARNING), "{plan}");
+    let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
+    let restore = ["restore", "deployment/tenant", "-n", "shop", &kubeconfig];
+    let plan_with_flag = ok(cluster, &restore);
+    assert!(plan_with_flag.contains(WARNING), "{plan_with_flag}");
+
     let functions = r#"kubectl() { printf '%s\n' "$@"; }; injected() { echo INJECTED; }"#;
     let secrets = NAMES.map(|name| format!("secret/{name}")).join("\n");
     for shell in ["sh", "bash"] {
