@@ -1,6 +1,6 @@
 //! Parses a member's URL and opens a gRPC channel to it, with TLS, keepalives and timeouts.
 
-use crate::error::MemberError;
+use crate::error::{MemberError, causes, with_timeout};
 use crate::tls::pem_file::{read_certificates, read_client_certificate, read_client_key};
 use crate::tls::verifier::GoCompatibleCertVerifier;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -89,13 +89,8 @@ pub async fn open(connection: &ConnectionConfig) -> Result<(String, Channel), Me
     }
     // The timeout covers the TLS handshake, because a frozen member still accepts connections.
     let connecting = endpoint.connect_with_connector(BufferedConnector::new(DIAL_TIMEOUT));
-    let channel = tokio::time::timeout(DIAL_TIMEOUT, connecting)
-        .await
-        .map_err(|_| MemberError::Timeout {
-            endpoint: url.clone(),
-            request: "the connection attempt",
-            within: DIAL_TIMEOUT,
-        })?
+    let channel = with_timeout(&url, "the connection attempt", DIAL_TIMEOUT, connecting)
+        .await?
         .map_err(|error| MemberError::Dial {
             endpoint: url.clone(),
             problem: format!(
@@ -207,13 +202,11 @@ async fn read_with_timeout<T: Send + 'static>(
 /// Formats an error with all its sources, because tonic's own message is just "transport error".
 pub fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let message = error.to_string();
+    for cause in causes(error) {
+        let message = cause.to_string();
         if !text.contains(&message) {
             text = format!("{text}: {message}");
         }
-        cause = error.source();
     }
     text
 }

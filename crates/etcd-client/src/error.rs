@@ -1,5 +1,6 @@
 //! Defines and classifies the errors of requests to a member.
 
+use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -79,8 +80,7 @@ impl MemberError {
             MemberError::Dial { .. } | MemberError::Closed { .. } => true,
             // Transport errors have a source; errors returned by etcd do not.
             MemberError::Refused { status, .. } => {
-                matches!(status.code(), Cancelled | Unavailable)
-                    || std::error::Error::source(&**status).is_some()
+                matches!(status.code(), Cancelled | Unavailable) || status.source().is_some()
             }
             _ => false,
         }
@@ -143,4 +143,24 @@ fn auth_hint(message: &str) -> &'static str {
     } else {
         ""
     }
+}
+
+/// Awaits `pending` for at most `within`. `request` names it in the error.
+pub(crate) async fn with_timeout<T>(
+    endpoint: &str,
+    request: &'static str,
+    within: Duration,
+    pending: impl Future<Output = T>,
+) -> Result<T, MemberError> {
+    let result = tokio::time::timeout(within, pending).await;
+    result.map_err(|_| MemberError::Timeout {
+        endpoint: endpoint.into(),
+        request,
+        within,
+    })
+}
+
+/// Returns the direct and indirect sources of an error.
+pub(crate) fn causes(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(error.source(), |&cause| cause.source())
 }

@@ -1,7 +1,7 @@
 //! Fetches the HTTP (non-gRPC) endpoints of a member, such as the member list on its peer URLs.
 
 use super::channel::{ConnectionConfig, DIAL_TIMEOUT, format_error_chain, open};
-use super::error::MemberError;
+use super::error::{MemberError, with_timeout};
 use etcd_file::membership::StoredMember;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Bytes};
@@ -10,22 +10,15 @@ use hyper_util::rt::TokioIo;
 use std::error::Error;
 use std::future::poll_fn;
 use tokio::net::TcpStream;
-use tonic::codegen::http;
+use tonic::codegen::{Service, StdError, http};
 
 /// etcd's metrics take a few hundred KiB.
 const MAX_BYTES: usize = 16 << 20;
 
-type AnyError = Box<dyn Error + Send + Sync>;
-
 /// Fetches `path` from the connection's endpoint.
 pub(super) async fn get(connection: &ConnectionConfig, path: &str) -> Result<Bytes, MemberError> {
-    let timeout = DIAL_TIMEOUT;
-    let response = tokio::time::timeout(timeout, fetch(connection, path)).await;
-    response.map_err(|_| MemberError::Timeout {
-        endpoint: connection.endpoint.clone(),
-        request: "an HTTP request",
-        within: timeout,
-    })?
+    let (endpoint, pending) = (&connection.endpoint, fetch(connection, path));
+    with_timeout(endpoint, "an HTTP request", DIAL_TIMEOUT, pending).await?
 }
 
 async fn fetch(connection: &ConnectionConfig, path: &str) -> Result<Bytes, MemberError> {
@@ -49,7 +42,7 @@ async fn fetch(connection: &ConnectionConfig, path: &str) -> Result<Bytes, Membe
     text.map_err(|error| failed(&*error))
 }
 
-async fn fetch_http1(address: &str, path: &str) -> Result<Bytes, AnyError> {
+async fn fetch_http1(address: &str, path: &str) -> Result<Bytes, StdError> {
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let request = http::Request::get(path).header(http::header::HOST, address);
@@ -61,9 +54,9 @@ async fn fetch_http1(address: &str, path: &str) -> Result<Bytes, AnyError> {
     }
 }
 
-async fn read_body<B: Body>(response: http::Response<B>) -> Result<Bytes, AnyError>
+async fn read_body<B: Body>(response: http::Response<B>) -> Result<Bytes, StdError>
 where
-    B::Error: Into<AnyError>,
+    B::Error: Into<StdError>,
 {
     let status = response.status();
     if !status.is_success() {

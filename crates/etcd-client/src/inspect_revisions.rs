@@ -1,6 +1,7 @@
 //! Inspects the changes in a range of revisions by replaying them through a watch.
 
 use super::api::event::EventType;
+use super::error::with_timeout;
 use super::watch::WatchError;
 use super::{MemberClient, MemberError, api};
 use prost::Message;
@@ -42,12 +43,8 @@ impl MemberClient {
         predicate: impl FnMut(&api::Event) -> bool,
     ) -> Result<bool, MemberError> {
         let reading = self.read_changes(first, last, predicate);
-        let read = tokio::time::timeout(REPLAY_TIMEOUT, reading).await;
-        read.map_err(|_| MemberError::Timeout {
-            endpoint: self.endpoint.clone(),
-            request: "the request for recent changes",
-            within: REPLAY_TIMEOUT,
-        })?
+        let request = "the request for recent changes";
+        with_timeout(&self.endpoint, request, REPLAY_TIMEOUT, reading).await?
     }
 
     async fn read_changes(

@@ -16,11 +16,12 @@ pub mod watch;
 pub use channel::{ConnectionConfig, EtcdCredentials, parse_url_host};
 use channel::{DIAL_TIMEOUT, format_error_chain, open};
 pub use error::MemberError;
-use error::{STALL_TIMEOUT, closed_connection_hint};
+use error::{STALL_TIMEOUT, causes, closed_connection_hint};
 pub use http_get::fetch_peer_client_urls;
 pub use maintenance::{Alarm, AlarmKind};
 pub use metrics::{MemberMetrics, local_metrics, peer_metrics};
 use prost::Message;
+use std::error::Error;
 use std::time::Duration;
 pub use tls::verifier::GoCompatibleCertVerifier;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -189,7 +190,9 @@ impl MemberClient {
             in_use_bytes: response.db_size_in_use.try_into().unwrap_or(0),
             quota_bytes: match response.db_size_quota {
                 0 => None,
-                quota => Some(quota_bytes(quota)),
+                // A negative quota means unlimited (etcd-io/etcd: `NewBackendQuota` in
+                // `server/storage/quota.go`).
+                quota => Some(quota.try_into().unwrap_or(u64::MAX)),
             },
             leader: response.leader,
             learner: response.is_learner,
@@ -371,11 +374,6 @@ impl MemberClient {
     }
 }
 
-/// A negative quota means unlimited (etcd-io/etcd: `NewBackendQuota` in `server/storage/quota.go`).
-fn quota_bytes(quota: i64) -> u64 {
-    quota.try_into().unwrap_or(u64::MAX)
-}
-
 fn member_from_proto(member: api::Member) -> MemberListEntry {
     MemberListEntry {
         id: member.id,
@@ -388,27 +386,24 @@ fn member_from_proto(member: api::Member) -> MemberListEntry {
 
 /// Returns true if the deadline expired, whether the client or the member noticed first.
 fn is_timeout(status: &tonic::Status) -> bool {
-    let source = std::error::Error::source(status);
-    let mut causes = std::iter::successors(source, |cause| cause.source());
-    status.code() == Code::DeadlineExceeded || causes.any(|cause| cause.is::<TimeoutExpired>())
+    status.code() == Code::DeadlineExceeded
+        || causes(status).any(|cause| cause.is::<TimeoutExpired>())
 }
 
 fn status_to_error(endpoint: &str, hint: &'static str, status: tonic::Status) -> MemberError {
-    // A status that the member sent has no source. One with a source means that the connection
-    // broke.
-    let source = std::error::Error::source(&status);
-    let mut causes = std::iter::successors(source, |cause| cause.source());
-    let is_ping_timeout = |cause: &(dyn std::error::Error + 'static)| {
+    let is_ping_timeout = |cause: &(dyn Error + 'static)| {
         let error = cause.downcast_ref::<hyper::Error>();
         error.is_some_and(hyper::Error::is_timeout)
     };
     // The member did not answer a keepalive ping.
-    if causes.any(is_ping_timeout) {
+    if causes(&status).any(is_ping_timeout) {
         return MemberError::Stalled {
             endpoint: endpoint.into(),
         };
     }
-    if source.is_some() {
+    // A status that the member sent has no source. One with a source means that the connection
+    // broke.
+    if status.source().is_some() {
         return MemberError::Closed {
             endpoint: endpoint.into(),
             problem: format_error_chain(&status),

@@ -12,6 +12,7 @@ use super::api::lease_client::LeaseClient;
 use super::api::watch_client::WatchClient;
 use super::api::watch_request::RequestUnion;
 use super::channel::DIAL_TIMEOUT;
+use super::error::with_timeout;
 use super::{MemberClient, MemberError, QUORUM_TIMEOUT, api, status_to_error};
 use change_log::{InvalidWatchEvent, MAX_RECORD_BYTES, WatchResponse, WatchedChange};
 use jiff::Timestamp;
@@ -136,12 +137,9 @@ impl MemberClient {
     /// Watches all keys from `start_revision`, or from the next change if that is `None`.
     pub async fn watch(&self, start_revision: Option<i64>) -> Result<Watch, WatchError> {
         let mut responses = self.open_watch(start_revision.unwrap_or(0), false).await?;
-        let created = tokio::time::timeout(DIAL_TIMEOUT, responses.next()).await;
-        let created = created.map_err(|_| MemberError::Timeout {
-            endpoint: self.endpoint.clone(),
-            request: "the watch request",
-            within: DIAL_TIMEOUT,
-        })??;
+        let pending = responses.next();
+        let created =
+            with_timeout(&self.endpoint, "the watch request", DIAL_TIMEOUT, pending).await??;
         Ok(Watch {
             responses,
             created_at_revision: created.header.unwrap_or_default().revision,

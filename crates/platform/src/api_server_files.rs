@@ -4,10 +4,10 @@
 //! go stale with each Kubernetes release. A file that is not visible here is reported as missing.
 //! For operating system files that is only a warning, so a CA bundle raises no alert.
 
-use super::node_files::{NodeFiles, describe_yaml_error, normalize_path, parent};
-use super::static_pod::StaticPod;
 use crate::additional_etcds::{AdditionalEtcd, parse_overrides, parse_servers};
 use crate::etcd_settings::{FlagSettings, parse_flags};
+use crate::node_files::{NodeFiles, normalize_path, parent, parse_yaml};
+use crate::static_pod::StaticPod;
 use kubernetes_objects::null_as_default;
 use serde::Deserialize;
 
@@ -184,12 +184,9 @@ impl ApiServerConfig {
             Ok(None) => return,
             Err(error) => return self.problems.push(format!("{config}: {error}")),
         };
-        let admission: Admission = match serde_saphyr::from_str(&text) {
+        let admission: Admission = match parse_yaml(&text) {
             Ok(admission) => admission,
-            Err(error) => {
-                let problem = format!("{config}: {}", describe_yaml_error(&error));
-                return self.problems.push(problem);
-            }
+            Err(error) => return self.problems.push(format!("{config}: {error}")),
         };
         let paths = admission
             .plugins

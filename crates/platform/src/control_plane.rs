@@ -4,14 +4,14 @@
 //! kubelet does (kubernetes/kubernetes: `pkg/kubelet/config/file.go`). Services are found by unit
 //! name.
 
-use super::microshift;
-use super::node_files::{InvalidComponentConfig, NodeFiles};
-use super::static_pod::StaticPod;
-use super::systemd_etcd::EtcdService;
 use crate::etcd_settings::FlagSettings;
 use crate::etcd_version::EtcdVersion;
 use crate::located_etcd::{Platform, PlatformError, read_node_file};
+use crate::microshift;
+use crate::node_files::NodeFiles;
 use crate::platform_table::RestoreMethod;
+use crate::static_pod::StaticPod;
+use crate::systemd_etcd::EtcdService;
 use serde::{Deserialize, Serialize};
 
 /// kubeadm's static pod manifest directory.
@@ -140,7 +140,6 @@ impl ControlPlane {
                 continue;
             }
             let path = format!("{MANIFESTS_DIR}/{file}");
-            let incomplete = PlatformError::incomplete(&path);
             let Some(text) = read_node_file(files, &path)? else {
                 continue;
             };
@@ -149,8 +148,7 @@ impl ControlPlane {
                 let Ok(pod) = StaticPod::parse(&text, component.name()) else {
                     continue;
                 };
-                ensure_not_duplicate(&components, component, &path)
-                    .map_err(|error| incomplete(error.0))?;
+                ensure_not_duplicate(&components, component, &path)?;
                 let settings = pod.settings();
                 let host_path = |path: &str| pod.host_path(path);
                 match component {
@@ -159,7 +157,8 @@ impl ControlPlane {
                         if let Some(name) =
                             required.iter().find(|name| settings.get(name).is_none())
                         {
-                            return Err(incomplete(format!("etcd's --{name} flag is not set")));
+                            let problem = format!("etcd's --{name} flag is not set");
+                            return Err(PlatformError::incomplete(&path, problem));
                         }
                         member = LocalMemberConfig::from_settings(&settings, &host_path);
                     }
@@ -188,21 +187,20 @@ impl ControlPlane {
                 continue;
             };
             let path = service.found_in.first().map_or("", String::as_str);
-            let incomplete = PlatformError::incomplete(path);
-            ensure_not_duplicate(&components, component, path)
-                .map_err(|error| incomplete(error.0))?;
+            ensure_not_duplicate(&components, component, path)?;
             let host_path = |path: &str| path.to_string();
             match component {
                 ControlPlaneComponent::Etcd => {
                     let parsed = LocalMemberConfig::from_settings(&service.settings, &host_path);
-                    let parsed = parsed
-                        .ok_or_else(|| incomplete("etcd's --data-dir flag is not set".into()))?;
+                    let incomplete = |problem: &str| PlatformError::incomplete(path, problem);
+                    let parsed =
+                        parsed.ok_or_else(|| incomplete("etcd's --data-dir flag is not set"))?;
                     let dirs = [Some(&parsed.data_dir), parsed.wal_dir.as_ref()];
                     // systemd's expansion of such a path cannot be reproduced here.
                     let is_unresolved =
                         |dir: &&&String| !dir.starts_with('/') || dir.contains(['%', '$']);
                     if let Some(dir) = dirs.iter().flatten().find(is_unresolved) {
-                        return Err(incomplete(format!(
+                        return Err(incomplete(&format!(
                             "the etcd directory {dir:?} must be an absolute path without \
                              variables or systemd specifiers"
                         )));
@@ -302,24 +300,23 @@ fn ensure_not_duplicate(
     components: &[InstalledComponent],
     component: ControlPlaneComponent,
     path: &str,
-) -> Result<(), InvalidComponentConfig> {
+) -> Result<(), PlatformError> {
     let Some(duplicate) = components.iter().find(|part| part.component == component) else {
         return Ok(());
     };
     let name = component.name();
     let other = duplicate.started_by.name();
-    Err(InvalidComponentConfig(
-        match (&duplicate.started_by, path.starts_with(MANIFESTS_DIR)) {
-            (ComponentLauncher::Manifest(_), true) => format!(
-                "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
+    let problem = match (&duplicate.started_by, path.starts_with(MANIFESTS_DIR)) {
+        (ComponentLauncher::Manifest(_), true) => format!(
+            "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
              the correct one and move the other out of the manifests directory"
-            ),
-            _ => format!(
-                "{name} is also defined in {other}, so it would be started twice; remove the \
+        ),
+        _ => format!(
+            "{name} is also defined in {other}, so it would be started twice; remove the \
              definition that this node does not use"
-            ),
-        },
-    ))
+        ),
+    };
+    Err(PlatformError::incomplete(path, problem))
 }
 
 impl LocalMemberConfig {

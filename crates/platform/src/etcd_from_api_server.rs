@@ -4,11 +4,11 @@
 //! Not every control-plane node has an etcd member, so the flags are compared with the node's
 //! addresses.
 
-use super::api_server_files::ApiServerConfig;
-use super::kubeadm::{API_SERVER_MANIFEST, KUBELET_PATHS};
-use super::node_files::{NodeFiles, parent};
 use crate::additional_etcds::parse_servers;
+use crate::api_server_files::ApiServerConfig;
+use crate::kubeadm::{API_SERVER_MANIFEST, KUBELET_PATHS};
 use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_static_pod};
+use crate::node_files::{NodeFiles, parent};
 
 const CONFIG_DIR: &str = "/etc/kubernetes";
 pub(super) const KUBESPRAY_CERTIFICATES: &str = "/etc/ssl/etcd/";
@@ -52,7 +52,6 @@ pub(super) fn find(
             .then(|| DATA_DIR.into()),
         resources: resources.map(String::from).chain(certificates).collect(),
         api_server: ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST),
-        files,
     };
-    member.resolve().map(Some)
+    member.resolve(files).map(Some)
 }

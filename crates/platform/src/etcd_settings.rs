@@ -1,6 +1,6 @@
 //! Reads etcd's settings from its command line, environment or configuration file.
 
-use super::node_files::{InvalidComponentConfig, describe_yaml_error};
+use crate::node_files::{InvalidComponentConfig, parse_yaml};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -74,8 +74,7 @@ impl FlagSettings {
     }
 
     pub(super) fn from_config_file(text: &str) -> Result<Self, InvalidComponentConfig> {
-        let config: ConfigFile = serde_saphyr::from_str(text)
-            .map_err(|error| InvalidComponentConfig(describe_yaml_error(&error)))?;
+        let config: ConfigFile = parse_yaml(text)?;
         let quota = config.quota_backend_bytes.map(|quota| quota.to_string());
         let mut settings = BTreeMap::new();
         let mut set = |name: &str, value: Option<String>| {

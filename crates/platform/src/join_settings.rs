@@ -1,12 +1,12 @@
 //! Edits a node's etcd configuration so that an empty member joins the existing cluster. With the
 //! settings from its installation, it would bootstrap a new cluster.
 
-use super::control_plane::ControlPlaneComponent;
-use super::node_files::{InvalidComponentConfig, NodeFiles};
-use super::static_pod::StaticPod;
-use super::systemd_etcd::EtcdService;
+use crate::control_plane::ControlPlaneComponent;
 use crate::etcd_settings::FlagSettings;
 use crate::located_etcd::{PlatformError, read_node_file};
+use crate::node_files::{InvalidComponentConfig, NodeFiles};
+use crate::static_pod::StaticPod;
+use crate::systemd_etcd::EtcdService;
 
 const CLUSTER: &str = "initial-cluster";
 const STATE: &str = "initial-cluster-state";
@@ -93,46 +93,41 @@ fn candidate_edits(text: &str, initial_cluster: &str) -> [String; 4] {
 /// Sets both settings in lines of the form `PREFIX NAME SEPARATOR VALUE`, adding the cluster state
 /// if it is missing.
 fn set_join_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) -> String {
-    let spelling = |name: &str| match prefix {
-        "ETCD_" => name.to_uppercase().replace('-', "_"),
-        _ => name.to_string(),
+    let line_start = |name: &str| match prefix {
+        "ETCD_" => format!("{}{separator}", variable_name(name)),
+        _ => format!("{prefix}{name}{separator}"),
     };
-    let names = [CLUSTER, STATE].map(|name| format!("{prefix}{}{separator}", spelling(name)));
-    let values = [initial_cluster, EXISTING];
-    let index = |line: &str| {
-        let start = line.trim_start();
-        names.iter().position(|name| start.starts_with(name))
-    };
-    let has_state = text.lines().any(|line| index(line) == Some(1));
+    let (cluster_start, state_start) = (line_start(CLUSTER), line_start(STATE));
+    let is_state = |line: &str| line.trim_start().starts_with(&state_start);
+    let has_state = text.lines().any(is_state);
     let mut changed = String::with_capacity(text.len() + initial_cluster.len());
     for line in text.lines() {
-        let Some(index) = index(line) else {
-            changed += &format!("{line}\n");
-            continue;
-        };
         let indent: String = line.chars().take_while(|char| *char == ' ').collect();
         let continuation = if line.trim_end().ends_with('\\') {
             " \\"
         } else {
             ""
         };
-        let set = |index: usize| {
-            let (name, value) = (names.get(index), values.get(index));
-            let name = name.map_or("", String::as_str);
-            format!("{indent}{name}{}", value.unwrap_or(&""))
+        let cluster = format!("{indent}{cluster_start}{initial_cluster}{continuation}\n");
+        let state = format!("{indent}{state_start}{EXISTING}");
+        changed += &if is_state(line) {
+            format!("{state}{continuation}\n")
+        } else if !line.trim_start().starts_with(&cluster_start) {
+            format!("{line}\n")
+        } else if has_state {
+            cluster
+        } else if continuation.is_empty() && prefix == "--" {
+            // A line that ends the command must remain last.
+            format!("{state} \\\n{cluster}")
+        } else {
+            format!("{cluster}{state}{continuation}\n")
         };
-        // A line that ends the command must remain last.
-        match (index, has_state) {
-            (0, false) if continuation.is_empty() && prefix == "--" => {
-                changed += &format!("{} \\\n{}\n", set(1), set(0));
-            }
-            (0, false) => {
-                changed += &format!("{}{continuation}\n{}{continuation}\n", set(0), set(1))
-            }
-            _ => changed += &format!("{}{continuation}\n", set(index)),
-        }
     }
     changed
+}
+
+fn variable_name(setting: &str) -> String {
+    format!("ETCD_{}", setting.to_uppercase().replace('-', "_"))
 }
 
 /// Removes both settings and their values from a command line.
@@ -156,8 +151,7 @@ fn without_cluster(words: &[String]) -> Vec<&String> {
 fn is_otherwise_same(before: &EtcdService, after: &EtcdService) -> bool {
     let settings = |service: &EtcdService| service.settings.clone().without(&[CLUSTER, STATE]);
     let variables = |service: &EtcdService| {
-        let names =
-            [CLUSTER, STATE].map(|name| format!("ETCD_{}", name.to_uppercase().replace('-', "_")));
+        let names = [CLUSTER, STATE].map(variable_name);
         let mut all = service.variables.clone();
         all.retain(|(name, _)| !names.contains(name));
         all

@@ -4,11 +4,11 @@
 //! etcd listens on loopback, and its flags appear only on its command line. The archive matches
 //! `k0s backup`, minus etcd's data.
 
-use super::api_server_files::ApiServerConfig;
-use super::node_files::NodeFiles;
-use super::systemd_unit::{SystemdUnit, expand_command_line};
+use crate::api_server_files::ApiServerConfig;
 use crate::etcd_settings::FlagSettings;
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, key_pair};
+use crate::node_files::NodeFiles;
+use crate::systemd_unit::{SystemdUnit, expand_command_line};
 
 const DATA_DIR: &str = "/var/lib/k0s";
 const ENDPOINT: &str = "https://127.0.0.1:2379";
@@ -28,17 +28,15 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
             "k0s stores its data in a different datastore ({data_dir}/member does not exist)"
         )));
     }
-    let client = format!("{pki}/apiserver-etcd-client");
     let member = MemberCandidate {
         platform: Platform::K0s,
         found_in: vec![data_dir.clone()],
         endpoint: ENDPOINT.into(),
         ca: Some(format!("{pki}/etcd/ca.crt")),
-        clients: vec![(format!("{client}.crt"), format!("{client}.key"))],
+        clients: vec![key_pair(&format!("{pki}/apiserver-etcd-client"))],
         data_dir: Some(data_dir),
         resources: vec![pki, format!("{root}/manifests")],
         api_server: ApiServerConfig::default(),
-        files,
     };
-    member.resolve().map(Some)
+    member.resolve(files).map(Some)
 }

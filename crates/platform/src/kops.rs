@@ -4,11 +4,11 @@
 //! Only the API server's flags give their endpoints. The data directory varies by cloud provider,
 //! so it is left unknown.
 
-use super::api_server_files::ApiServerConfig;
-use super::node_files::NodeFiles;
 use crate::additional_etcds::parse_servers;
+use crate::api_server_files::ApiServerConfig;
 use crate::etcd_settings::local_url;
 use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_static_pod};
+use crate::node_files::NodeFiles;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.manifest";
 /// The last path is used on Google's `ContainerOS` (`nodeup/pkg/model/context.go`).
@@ -18,11 +18,11 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     let Some(pod) = read_static_pod(files, MANIFEST, "kube-apiserver")? else {
         return Ok(None);
     };
-    let incomplete = PlatformError::incomplete(MANIFEST);
     let flags = pod.settings();
     let servers = flags.get_or("etcd-servers", "");
-    let endpoint = local_url(&parse_servers(servers, ',').join(","))
-        .ok_or_else(|| incomplete("kube-apiserver's --etcd-servers flag is not set".into()))?;
+    let endpoint = local_url(&parse_servers(servers, ',').join(",")).ok_or_else(|| {
+        PlatformError::incomplete(MANIFEST, "kube-apiserver's --etcd-servers flag is not set")
+    })?;
     let file = |name: &str| flags.get(name).map(|path| pod.host_path(path));
     let member = MemberCandidate {
         platform: Platform::Kops,
@@ -33,7 +33,6 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         data_dir: None,
         resources: RESOURCES.map(String::from).into(),
         api_server: ApiServerConfig::from_manifest(files, MANIFEST),
-        files,
     };
-    member.resolve().map(Some)
+    member.resolve(files).map(Some)
 }

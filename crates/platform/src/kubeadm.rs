@@ -2,9 +2,11 @@
 //! `cmd/kubeadm/app/phases/etcd/local.go`). This covers kubespray in kubeadm mode, which uses a
 //! different certificate directory.
 
-use super::api_server_files::ApiServerConfig;
-use super::node_files::{NodeFiles, parent};
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_static_pod};
+use crate::api_server_files::ApiServerConfig;
+use crate::located_etcd::{
+    LocatedEtcd, MemberCandidate, Platform, PlatformError, key_pair, read_static_pod,
+};
+use crate::node_files::{NodeFiles, parent, strip_dir};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -31,25 +33,22 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     let Some(pod) = read_static_pod(files, MANIFEST, "etcd")? else {
         return Ok(None);
     };
-    let incomplete = PlatformError::incomplete(MANIFEST);
     let settings = pod.settings();
-    let endpoint = settings
-        .endpoint()
-        .ok_or_else(|| incomplete("etcd's --listen-client-urls flag is not set".into()))?;
+    let endpoint = settings.endpoint().ok_or_else(|| {
+        PlatformError::incomplete(MANIFEST, "etcd's --listen-client-urls flag is not set")
+    })?;
     let host_path = |name: &str| settings.get(name).map(|path| pod.host_path(path));
     let ca = host_path("trusted-ca-file").unwrap_or_else(|| CA.into());
     let etcd_pki = parent(&ca);
     let pki = parent(etcd_pki);
     // Prefer the API server's certificate. etcd's server certificate works as a fallback.
-    let mut clients: Vec<_> = [
-        format!("{pki}/apiserver-etcd-client"),
-        format!("{etcd_pki}/healthcheck-client"),
-    ]
-    .map(|name| (format!("{name}.crt"), format!("{name}.key")))
-    .into();
+    let mut clients = vec![
+        key_pair(&format!("{pki}/apiserver-etcd-client")),
+        key_pair(&format!("{etcd_pki}/healthcheck-client")),
+    ];
     clients.extend(host_path("cert-file").zip(host_path("key-file")));
     // `certificatesDir` can move the whole PKI, including the cluster CA.
-    let has_custom_pki = !format!("{pki}/").starts_with(&format!("{CONFIG_DIR}/"))
+    let has_custom_pki = strip_dir(pki, CONFIG_DIR).is_none()
         && ca == format!("{pki}/etcd/ca.crt")
         && files.exists(&format!("{pki}/ca.crt"));
     let mut resources = vec![CONFIG_DIR.to_string()];
@@ -64,9 +63,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         ca: Some(ca),
         resources,
         api_server: ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST),
-        files,
     };
-    let mut etcd = member.resolve()?;
+    let mut etcd = member.resolve(files)?;
     etcd.metrics_urls = settings.metrics_urls();
     etcd.not_archived.extend(missing_kubelet_warning(files));
     Ok(Some(etcd))

@@ -1,9 +1,10 @@
 //! Defines the result of etcd detection and its errors.
 
-use super::api_server_files::{ApiServerConfig, ReferencedFile};
-use super::node_files::{NodeFiles, normalize_path, parent};
-use super::static_pod::StaticPod;
 use crate::additional_etcds::AdditionalEtcd;
+use crate::api_server_files::{ApiServerConfig, ReferencedFile};
+use crate::etcd_settings::FlagSettings;
+use crate::node_files::{NodeFiles, normalize_path, parent, strip_dir};
+use crate::static_pod::StaticPod;
 use kubernetes_objects::encryption_config::{self, EncryptedResources};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -149,10 +150,7 @@ impl LocatedEtcd {
                 }
                 continue;
             };
-            let is_inside = |dir: &String| {
-                let rest = resolved.strip_prefix(dir.as_str());
-                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            };
+            let is_inside = |dir: &String| strip_dir(&resolved, dir).is_some();
             if !self.resources.iter().any(is_inside) {
                 self.resources.push(resolved.clone());
             }
@@ -194,10 +192,10 @@ pub enum PlatformError {
 }
 
 impl PlatformError {
-    pub(super) fn incomplete(path: &str) -> impl Fn(String) -> Self {
-        move |problem| PlatformError::Incomplete {
+    pub(super) fn incomplete(path: &str, problem: impl ToString) -> Self {
+        PlatformError::Incomplete {
             path: path.into(),
-            problem,
+            problem: problem.to_string(),
         }
     }
 }
@@ -220,7 +218,23 @@ pub(super) fn read_static_pod(
 ) -> Result<Option<StaticPod>, PlatformError> {
     let pod = read_node_file(files, path)?.map(|text| StaticPod::parse(&text, name));
     pod.transpose()
-        .map_err(|error| PlatformError::incomplete(path)(error.0))
+        .map_err(|error| PlatformError::incomplete(path, error))
+}
+
+/// Reads the settings in etcd's configuration file, if it exists.
+pub(super) fn read_etcd_config(
+    files: &dyn NodeFiles,
+    path: &str,
+) -> Result<Option<FlagSettings>, PlatformError> {
+    let settings = read_node_file(files, path)?.map(|text| FlagSettings::from_config_file(&text));
+    settings
+        .transpose()
+        .map_err(|error| PlatformError::incomplete(path, error))
+}
+
+/// Returns the paths of the certificate and the key that share `stem`.
+pub(super) fn key_pair(stem: &str) -> (String, String) {
+    (format!("{stem}.crt"), format!("{stem}.key"))
 }
 
 /// Builds the error message for a directory that pods mount only with `--node-directory`.
@@ -233,7 +247,7 @@ pub(super) fn not_visible_message(subject: &str, dir: &str) -> String {
 }
 
 /// A detected member whose certificate files have not been checked yet.
-pub(super) struct MemberCandidate<'f> {
+pub(super) struct MemberCandidate {
     pub(super) platform: Platform,
     pub(super) found_in: Vec<String>,
     pub(super) endpoint: String,
@@ -245,14 +259,13 @@ pub(super) struct MemberCandidate<'f> {
     /// The files and directories to archive, if they exist.
     pub(super) resources: Vec<String>,
     pub(super) api_server: ApiServerConfig,
-    pub(super) files: &'f dyn NodeFiles,
 }
 
-impl MemberCandidate<'_> {
-    fn missing_ca_message(&self, ca: &str) -> String {
+impl MemberCandidate {
+    fn missing_ca_message(&self, ca: &str, files: &dyn NodeFiles) -> String {
         let subject = format!("the CA certificate {ca}");
         let ca_dir = parent(ca);
-        if ca_dir.is_empty() || self.files.exists(ca_dir) {
+        if ca_dir.is_empty() || files.exists(ca_dir) {
             return format!("{subject} does not exist");
         }
         // The client certificate's directory often contains the CA's, so one mount covers both.
@@ -263,10 +276,9 @@ impl MemberCandidate<'_> {
     }
 
     /// Checks that the certificates exist and collects the files to archive.
-    pub(super) fn resolve(self) -> Result<LocatedEtcd, PlatformError> {
-        let files = self.files;
+    pub(super) fn resolve(self, files: &dyn NodeFiles) -> Result<LocatedEtcd, PlatformError> {
         let source = self.found_in.last().cloned().unwrap_or_default();
-        let incomplete = PlatformError::incomplete(&source);
+        let incomplete = |problem: String| PlatformError::incomplete(&source, problem);
         let (mut cacert, mut client) = (None, None);
         if self.endpoint.starts_with("https://") {
             let ca = self.ca.clone().ok_or_else(|| {
@@ -277,7 +289,7 @@ impl MemberCandidate<'_> {
                 )
             })?;
             if !files.exists(&ca) {
-                return Err(incomplete(self.missing_ca_message(&ca)));
+                return Err(incomplete(self.missing_ca_message(&ca, files)));
             }
             let exist = |(cert, key): &&(String, String)| files.exists(cert) && files.exists(key);
             let found = self.clients.iter().find(exist);

@@ -3,9 +3,11 @@
 //!
 //! The archive matches MicroShift's own backup, minus etcd's data, plus the configuration.
 
-use super::api_server_files::ApiServerConfig;
-use super::node_files::NodeFiles;
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
+use crate::api_server_files::ApiServerConfig;
+use crate::located_etcd::{
+    LocatedEtcd, MemberCandidate, Platform, PlatformError, key_pair, read_node_file,
+};
+use crate::node_files::NodeFiles;
 use serde::Deserialize;
 
 const CONFIG_DIR: &str = "/etc/microshift";
@@ -26,7 +28,6 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         };
     }
     let signer = format!("{DATA_DIR}/certs/etcd-signer");
-    let client = format!("{signer}/apiserver-etcd-client/client");
     let data_paths = [
         "certs",
         "resources",
@@ -41,13 +42,12 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         found_in: vec![data_dir.clone()],
         endpoint: ENDPOINT.into(),
         ca: Some(format!("{signer}/ca.crt")),
-        clients: vec![(format!("{client}.crt"), format!("{client}.key"))],
+        clients: vec![key_pair(&format!("{signer}/apiserver-etcd-client/client"))],
         resources: resources.collect(),
         data_dir: Some(data_dir),
         api_server: ApiServerConfig::default(),
-        files,
     };
-    member.resolve().map(Some)
+    member.resolve(files).map(Some)
 }
 
 /// The service name, without `.service`. The service starts etcd in `microshift-etcd.scope`, which

@@ -1,5 +1,6 @@
 //! Abstracts read access to a node's files.
 
+use serde::de::DeserializeOwned;
 use std::io;
 
 pub trait NodeFiles {
@@ -21,13 +22,21 @@ pub trait NodeFiles {
 #[error("{0}")]
 pub struct InvalidComponentConfig(pub(crate) String);
 
-/// Describes a YAML error without quoting the file, which may contain tokens. The message ends up
-/// in logs, events and metrics.
-pub(super) fn describe_yaml_error(error: &serde_saphyr::Error) -> String {
-    match error.location() {
-        Some(location) => format!("invalid or unexpected YAML at line {}", location.line()),
-        None => "invalid or unexpected YAML".into(),
-    }
+/// Parses YAML. The error does not quote the file, which may contain tokens, because the message
+/// ends up in logs, events and metrics.
+pub(super) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, InvalidComponentConfig> {
+    serde_saphyr::from_str(text).map_err(|error| {
+        InvalidComponentConfig(match error.location() {
+            Some(location) => format!("invalid or unexpected YAML at line {}", location.line()),
+            None => "invalid or unexpected YAML".into(),
+        })
+    })
+}
+
+/// Returns the remainder of `path` if it is `dir` or lies below it.
+pub(super) fn strip_dir<'p>(path: &'p str, dir: &str) -> Option<&'p str> {
+    let rest = path.strip_prefix(dir)?;
+    (rest.is_empty() || rest.starts_with('/')).then_some(rest)
 }
 
 pub(super) fn parent(path: &str) -> &str {

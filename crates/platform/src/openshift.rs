@@ -9,11 +9,13 @@
 //! `static-pod-resources`, because the script would overwrite newer certificates with it. etcd's
 //! revision contains all of etcd's certificates.
 
-use super::api_server_files::ApiServerConfig;
-use super::node_files::NodeFiles;
-use super::static_pod::StaticPod;
+use crate::api_server_files::ApiServerConfig;
 use crate::etcd_settings::{FlagSettings, local_url};
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
+use crate::located_etcd::{
+    LocatedEtcd, MemberCandidate, Platform, PlatformError, read_etcd_config, read_node_file,
+};
+use crate::node_files::NodeFiles;
+use crate::static_pod::StaticPod;
 
 const CONFIG_DIR: &str = "/etc/kubernetes";
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd-pod.yaml";
@@ -32,7 +34,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     let Some(manifest) = read_node_file(files, MANIFEST)? else {
         return Ok(None);
     };
-    let incomplete = PlatformError::incomplete(MANIFEST);
+    let incomplete = |problem: String| PlatformError::incomplete(MANIFEST, problem);
     // In a two-node cluster with fencing, Pacemaker runs etcd outside the pod
     // (ClusterLabs/resource-agents: `heartbeat/podman-etcd`). The remaining containers still have
     // etcd's variables and mounts.
@@ -68,9 +70,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         data_dir: Some(data_dir),
         resources: Vec::new(),
         api_server: ApiServerConfig::default(),
-        files,
     };
-    let mut etcd = member.resolve()?;
+    let mut etcd = member.resolve(files)?;
     etcd.archive_root = CONFIG_DIR.into();
     for component in COMPONENTS {
         match revision_dir(files, component)? {
@@ -107,14 +108,10 @@ fn endpoint_from_data_dir(
     data_dir: &str,
 ) -> Result<Option<String>, PlatformError> {
     let path = format!("{}/config.yaml", data_dir.trim_end_matches('/'));
-    let Some(text) = read_node_file(files, &path)? else {
-        return Err(PlatformError::incomplete(&path)(
-            "file not found; Pacemaker manages etcd on this node and may not have started it yet"
-                .into(),
-        ));
-    };
-    let settings = FlagSettings::from_config_file(&text)
-        .map_err(|error| PlatformError::incomplete(&path)(error.0))?;
+    let missing =
+        "file not found; Pacemaker manages etcd on this node and may not have started it yet";
+    let settings =
+        read_etcd_config(files, &path)?.ok_or_else(|| PlatformError::incomplete(&path, missing))?;
     Ok(settings.endpoint().map(|url| with_localhost(&url)))
 }
 

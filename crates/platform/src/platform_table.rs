@@ -1,11 +1,12 @@
 //! Lists the supported platforms: how each is detected, what its pods mount, and how its etcd is
 //! restored. `test-support` has a fixture tree for each.
 
-use super::node_files::NodeFiles;
-use super::{k0s, kops, kubeadm, microshift, openshift, rancher, systemd_etcd, talos};
-use crate::etcd_from_api_server;
 use crate::host_mounts::NodeFileLayout;
 use crate::located_etcd::{DEFAULT_CLIENT_URL, LocatedEtcd, Platform, PlatformError};
+use crate::node_files::NodeFiles;
+use crate::{
+    etcd_from_api_server, k0s, kops, kubeadm, microshift, openshift, rancher, systemd_etcd, talos,
+};
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/etcd";
 

@@ -6,13 +6,14 @@
 //! etcd's configuration names only the server certificate; the client certificate is in the same
 //! directory. The archive includes the cluster token, because a snapshot is unusable without it.
 
-use super::api_server_files::ApiServerConfig;
-use super::node_files::{NodeFiles, describe_yaml_error, parent};
-use super::systemd_unit::{SystemdUnit, expand_command_line, last_value};
+use crate::api_server_files::ApiServerConfig;
 use crate::etcd_settings::{FlagSettings, parse_flags};
 use crate::located_etcd::{
-    LocatedEtcd, MemberCandidate, Platform, PlatformError, not_visible_message, read_node_file,
+    LocatedEtcd, MemberCandidate, Platform, PlatformError, key_pair, not_visible_message,
+    read_etcd_config, read_node_file,
 };
+use crate::node_files::{NodeFiles, parent, parse_yaml};
+use crate::systemd_unit::{SystemdUnit, expand_command_line, last_value};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use text::hex::hex;
@@ -173,9 +174,7 @@ pub fn read_server(
     // The installer's unit ends with a line continuation.
     let command = command.trim_end_matches(['\\', ' ', '\t']);
     let configured = read_effective_config(files, &distribution)?;
-    let data_dir = configured
-        .data_dir
-        .unwrap_or_else(|| default_data_dir(name));
+    let data_dir = configured.data_dir_or_default(name);
     let member = read_node_file(files, &format!("{data_dir}/server/db/etcd/config"))?;
     let member = member.and_then(|text| FlagSettings::from_config_file(&text).ok());
     let urls = member.and_then(|member| member.get("advertise-client-urls").cloned());
@@ -240,16 +239,14 @@ fn find(
 ) -> Result<Option<LocatedEtcd>, PlatformError> {
     let name = distribution.name;
     let configured = read_effective_config(files, distribution)?;
-    let data_dir = configured
-        .data_dir
-        .unwrap_or_else(|| default_data_dir(name));
+    let data_dir = configured.data_dir_or_default(name);
     let mut found_in = configured.found_in;
     let db = format!("{data_dir}/server/db");
     if !files.exists(&db) {
         return Ok(None);
     }
     let config = format!("{db}/etcd/config");
-    let Some(text) = read_node_file(files, &config)? else {
+    let Some(settings) = read_etcd_config(files, &config)? else {
         let sqlite = format!("{db}/state.db");
         return Err(PlatformError::NoEtcd(if files.exists(&sqlite) {
             format!("{name} stores its data in SQLite ({sqlite})")
@@ -258,14 +255,11 @@ fn find(
         }));
     };
     found_in.push(config.clone());
-    let incomplete = PlatformError::incomplete(&config);
-    let settings = FlagSettings::from_config_file(&text).map_err(|error| incomplete(error.0))?;
     let get = |name: &str| settings.get(name).cloned();
     let ca = get("trusted-ca-file");
-    let client = ca.as_deref().map(|ca| {
-        let tls = parent(ca);
-        (format!("{tls}/client.crt"), format!("{tls}/client.key"))
-    });
+    let client = ca
+        .as_deref()
+        .map(|ca| key_pair(&format!("{}/client", parent(ca))));
     let config_dir = format!("/etc/rancher/{name}");
     // RKE2 writes the API server's flags into a static pod manifest; k3s embeds the API server.
     let mut api_server = match distribution.platform {
@@ -296,7 +290,7 @@ fn find(
         found_in,
         endpoint: settings
             .endpoint()
-            .ok_or_else(|| incomplete("listen-client-urls is not set".into()))?,
+            .ok_or_else(|| PlatformError::incomplete(&config, "listen-client-urls is not set"))?,
         ca,
         clients: client
             .into_iter()
@@ -305,9 +299,8 @@ fn find(
         data_dir: get("data-dir"),
         resources,
         api_server,
-        files,
     };
-    let mut etcd = member.resolve()?;
+    let mut etcd = member.resolve(files)?;
     etcd.metrics_urls = settings.metrics_urls();
     Ok(Some(etcd))
 }
@@ -323,12 +316,10 @@ pub(super) fn reject_server_without_etcd(files: &dyn NodeFiles) -> Result<(), Pl
             && !files.exists(data_dir)
         {
             let subject = format!("the data directory {data_dir}");
-            return Err(PlatformError::incomplete(path)(not_visible_message(
-                &subject, data_dir,
-            )));
+            let problem = not_visible_message(&subject, data_dir);
+            return Err(PlatformError::incomplete(path, problem));
         }
-        let data_dir = configured.data_dir;
-        let data_dir = data_dir.unwrap_or_else(|| default_data_dir(name));
+        let data_dir = configured.data_dir_or_default(name);
         if files.exists(&format!("{data_dir}/server")) {
             return Err(PlatformError::NoEtcd(format!(
                 "{name} uses etcd on other nodes ({data_dir}/server/db does not exist)"
@@ -385,6 +376,13 @@ struct EffectiveConfig {
     join_files: Vec<String>,
     /// True if an environment variable names a server to join.
     has_join_variable: bool,
+}
+
+impl EffectiveConfig {
+    fn data_dir_or_default(&self, name: &str) -> String {
+        let configured = self.data_dir.clone();
+        configured.unwrap_or_else(|| default_data_dir(name))
+    }
 }
 
 /// Reads the effective settings. Flags override the configuration file, which overrides the
@@ -450,8 +448,8 @@ fn read_config_files(
         if text.trim().is_empty() {
             continue;
         }
-        let config: Option<RancherConfigFile> = serde_saphyr::from_str(&text)
-            .map_err(|error| PlatformError::incomplete(&path)(describe_yaml_error(&error)))?;
+        let config: Option<RancherConfigFile> =
+            parse_yaml(&text).map_err(|error| PlatformError::incomplete(&path, error))?;
         let Some(config) = config else {
             continue;
         };

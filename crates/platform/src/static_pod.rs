@@ -1,7 +1,7 @@
 //! Parses a static pod manifest and maps container paths to host paths.
 
-use super::node_files::{InvalidComponentConfig, describe_yaml_error};
 use crate::etcd_settings::FlagSettings;
+use crate::node_files::{InvalidComponentConfig, parse_yaml, strip_dir};
 use kubernetes_objects::null_as_default;
 use serde::Deserialize;
 
@@ -47,14 +47,6 @@ struct Mount {
     part: Option<String>,
 }
 
-impl Mount {
-    /// Returns the remainder of `path` if it is at or below the mount point.
-    fn strip_mount_path<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let rest = path.strip_prefix(self.path.trim_end_matches('/'))?;
-        (rest.is_empty() || rest.starts_with('/')).then_some(rest)
-    }
-}
-
 #[derive(Deserialize)]
 struct Volume {
     name: String,
@@ -76,19 +68,14 @@ pub(super) struct StaticPod {
 impl StaticPod {
     /// Parses a manifest and selects the container called `name`.
     pub(super) fn parse(manifest: &str, name: &str) -> Result<Self, InvalidComponentConfig> {
-        let pod: Pod = serde_saphyr::from_str(manifest)
-            .map_err(|error| InvalidComponentConfig(describe_yaml_error(&error)))?;
-        let PodSpec {
-            containers,
-            volumes,
-        } = pod.spec;
-        let container = containers
-            .into_iter()
-            .find(|container| container.name == name)
-            .ok_or_else(|| {
-                InvalidComponentConfig(format!("the pod has no container named {name}"))
-            })?;
-        Ok(StaticPod { container, volumes })
+        let Pod { spec } = parse_yaml(manifest)?;
+        let mut containers = spec.containers.into_iter();
+        let missing = || InvalidComponentConfig(format!("the pod has no container named {name}"));
+        let container = containers.find(|container| container.name == name);
+        Ok(StaticPod {
+            container: container.ok_or_else(missing)?,
+            volumes: spec.volumes,
+        })
     }
 
     /// Returns the container's command followed by its arguments.
@@ -124,15 +111,15 @@ impl StaticPod {
     /// Maps a container path to the host path behind it.
     pub(super) fn host_path(&self, path: &str) -> String {
         let mounts = self.container.mounts.iter();
-        let mount = mounts
-            .filter(|mount| mount.strip_mount_path(path).is_some())
-            .max_by_key(|mount| mount.path.trim_end_matches('/').len());
-        let host = mount.and_then(|mount| {
+        let innermost = mounts
+            .filter_map(|mount| Some((mount, strip_dir(path, mount.path.trim_end_matches('/'))?)))
+            .max_by_key(|(mount, _)| mount.path.trim_end_matches('/').len());
+        let host = innermost.and_then(|(mount, rest)| {
             let volume = self.volumes.iter().find(|entry| entry.name == mount.name)?;
             let host = volume.host.as_ref()?.path.trim_end_matches('/');
             let part = mount.part.as_deref().filter(|part| !part.is_empty());
             let part = part.map_or_else(String::new, |part| format!("/{part}"));
-            Some(format!("{host}{part}{}", mount.strip_mount_path(path)?))
+            Some(format!("{host}{part}{rest}"))
         });
         host.unwrap_or_else(|| path.to_string())
     }

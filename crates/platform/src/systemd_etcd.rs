@@ -6,15 +6,15 @@
 //! As in etcd, a configuration file replaces all other settings, and flags override the
 //! environment.
 
-use super::api_server_files::ApiServerConfig;
-use super::kubeadm;
-use super::node_files::NodeFiles;
-use super::systemd_unit::{SystemdUnit, expand_command_line, last_value};
 use crate::additional_etcds::AdditionalEtcd;
+use crate::api_server_files::ApiServerConfig;
 use crate::etcd_settings::FlagSettings;
+use crate::kubeadm;
 use crate::located_etcd::{
-    DEFAULT_CLIENT_URL, LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file,
+    DEFAULT_CLIENT_URL, LocatedEtcd, MemberCandidate, Platform, PlatformError, read_etcd_config,
 };
+use crate::node_files::NodeFiles;
+use crate::systemd_unit::{SystemdUnit, expand_command_line, last_value};
 
 const KUBESPRAY_ENV_FILE: &str = "/etc/etcd.env";
 const KUBESPRAY_EVENTS_ENV_FILE: &str = "/etc/etcd-events.env";
@@ -89,11 +89,8 @@ impl EtcdService {
                 .map(ToString::to_string);
         }
         if let Some(path) = config_file {
-            let incomplete = PlatformError::incomplete(&path);
-            let text = read_node_file(files, &path)?
-                .ok_or_else(|| incomplete("the file does not exist".into()))?;
-            settings =
-                FlagSettings::from_config_file(&text).map_err(move |error| incomplete(error.0))?;
+            settings = read_etcd_config(files, &path)?
+                .ok_or_else(|| PlatformError::incomplete(&path, "the file does not exist"))?;
             found_in.push(path);
         }
         Ok((!found_in.is_empty()).then_some(EtcdService {
@@ -196,9 +193,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         api_server,
         resources,
         found_in,
-        files,
     };
-    let mut etcd = member.resolve()?;
+    let mut etcd = member.resolve(files)?;
     etcd.metrics_urls = service.settings.metrics_urls();
     if let (false, Some(server_cert)) = (has_ca, &etcd.cacert) {
         etcd.missing.push(format!(

@@ -1,9 +1,9 @@
 //! Parses a systemd service unit with its drop-ins and environment files (`systemd.unit(5)`,
 //! `systemd.exec(5)`).
 
-use super::environment_file;
-use super::node_files::NodeFiles;
+use crate::environment_file;
 use crate::located_etcd::{PlatformError, read_node_file};
+use crate::node_files::NodeFiles;
 use std::collections::BTreeMap;
 
 /// The unit search path, highest priority first.

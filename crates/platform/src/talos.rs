@@ -4,9 +4,9 @@
 //! Nothing is archived, because the rest of the control plane derives from the machine
 //! configuration, which `talosctl` manages.
 
-use super::api_server_files::ApiServerConfig;
-use super::node_files::NodeFiles;
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError};
+use crate::api_server_files::ApiServerConfig;
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, key_pair};
+use crate::node_files::NodeFiles;
 
 const SECRETS: &str = "/system/secrets/etcd";
 const DATA_DIR: &str = "/var/lib/etcd";
@@ -21,14 +21,10 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         found_in: vec![SECRETS.into()],
         endpoint: ENDPOINT.into(),
         ca: Some(format!("{SECRETS}/ca.crt")),
-        clients: vec![(
-            format!("{SECRETS}/admin.crt"),
-            format!("{SECRETS}/admin.key"),
-        )],
+        clients: vec![key_pair(&format!("{SECRETS}/admin"))],
         data_dir: Some(DATA_DIR.into()),
         resources: Vec::new(),
         api_server: ApiServerConfig::default(),
-        files,
     };
-    member.resolve().map(Some)
+    member.resolve(files).map(Some)
 }

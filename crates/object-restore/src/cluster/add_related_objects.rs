@@ -2,8 +2,8 @@
 //! and the last known state of volumes.
 
 use super::error::ObjectRestoreError;
-use super::history_source::{ObjectHistorySource, PointInTime};
-use crate::plan::{ObjectId, array_items, possibly_retained_volumes, uses_claim};
+use super::history_source::{ObjectHistorySource, PastObjects, PointInTime};
+use crate::plan::{ObjectId, array_items, possibly_retained_volumes, set_field, uses_claim};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,14 +30,10 @@ pub async fn add_custom_resource_data(
             Some(revision) => get(PointInTime::Revision(revision)).await.ok(),
             None => None,
         };
-        let objects = match at_revision {
-            Some(at_revision) => at_revision.objects,
+        let PastObjects { objects, .. } = match at_revision {
+            Some(at_revision) => at_revision,
             // Older servers support only timestamps.
-            None => {
-                get(at.map_or(PointInTime::Latest, PointInTime::Time))
-                    .await?
-                    .objects
-            }
+            None => get(at.map_or(PointInTime::Latest, PointInTime::Time)).await?,
         };
         let is_owned = |object: &Value| {
             let id = ObjectId::from_object(object);
@@ -76,7 +72,7 @@ pub(super) async fn add_last_volume_states(
     let names = possibly_retained_volumes(past, live);
     let is_volume = |object: &Value, name: &str| {
         let id = ObjectId::from_object(object);
-        id.kind == "PersistentVolume" && id.group.is_empty() && id.name == *name
+        id.is("", "PersistentVolume") && id.name == *name
     };
     for name in &names {
         if past.iter().any(|object| is_volume(object, name)) {
@@ -106,18 +102,12 @@ pub(super) async fn add_last_volume_states(
         // An object's first change in the log may lack the field differences.
         let may_lack_fields = events.iter().any(|event| event.action.contains("unknown"));
         if policy.is_none() && may_lack_fields {
-            let last = last_state(history, name).await;
-            let last = last.and_then(|volume| {
-                volume
-                    .pointer("/spec/persistentVolumeReclaimPolicy")
-                    .cloned()
-            });
-            policy = last;
+            let last = last_state(history, name).await.unwrap_or_default();
+            policy = last.pointer("/spec/persistentVolumeReclaimPolicy").cloned();
         }
         let volume = past.iter_mut().find(|object| is_volume(object, name));
-        let spec = volume.and_then(|found_volume| found_volume.get_mut("spec")?.as_object_mut());
-        if let (Some(policy), Some(spec)) = (policy, spec) {
-            spec.insert("persistentVolumeReclaimPolicy".into(), policy);
+        if let (Some(policy), Some(volume)) = (policy, volume) {
+            set_field(volume, "/spec", "persistentVolumeReclaimPolicy", policy);
         }
     }
     Ok(())

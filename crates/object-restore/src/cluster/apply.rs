@@ -1,12 +1,12 @@
 //! Applies a restore plan. Failed objects are retried at the end, once their dependencies exist.
 
-use super::dynamic_client::{DynamicClient, FIELD_MANAGER};
+use super::dynamic_client::{DynamicClient, FIELD_MANAGER, http_status};
 use super::event::{AppliedChangeKind, ObjectRestoreEvent, RestoreEventSink};
 use super::undo_file::{UndoFileHeader, UndoFileWriter, cluster_id};
-use super::write_object::{MAX_ATTEMPTS, WrittenObject, create, http_status, overwrite};
+use super::write_object::{MAX_ATTEMPTS, WrittenObject, overwrite, write};
 use crate::plan::{
     ObjectAction, ObjectId, ObjectRestorePlan, OverwritePolicy, PlanItem, UndoRecord, array_items,
-    merge_old_managers, service_account_patch,
+    merge_old_managers, service_account_patch, set_field,
 };
 use cluster_client::api_error_message;
 use jiff::Timestamp;
@@ -45,7 +45,7 @@ async fn create_item(
     api: &mut DynamicClient,
     item: &PlanItem,
 ) -> Result<WrittenObject, kube::Error> {
-    match create(api, &item.object, false).await {
+    match write(api, &item.object, None, false).await {
         // A new namespace gets its default ServiceAccount immediately.
         Err(error) if http_status(&error) == 409 && item.id.kind == "ServiceAccount" => {
             patch_object(api, &item.object, &service_account_patch(&item.object)).await
@@ -86,21 +86,6 @@ async fn overwrite_item(
     }
 }
 
-async fn write_item(
-    api: &mut DynamicClient,
-    policy: &OverwritePolicy,
-    item: &PlanItem,
-) -> Result<Option<WrittenObject>, kube::Error> {
-    match &item.action {
-        ObjectAction::Skip(_) => Ok(None),
-        ObjectAction::Create => create_item(api, item).await.map(Some),
-        ObjectAction::Patch(patch) => patch_object(api, &object_or_stub(item), patch)
-            .await
-            .map(Some),
-        ObjectAction::Overwrite => overwrite_item(api, policy, item).await.map(Some),
-    }
-}
-
 /// Waits until the API server serves the kind that `crd` defines.
 async fn wait_for_crd(api: &mut DynamicClient, crd: &Value) {
     let deadline = tokio::time::Instant::now() + CRD_TIMEOUT;
@@ -130,25 +115,48 @@ pub async fn apply(
         at: Timestamp::now(),
     };
     let mut undo_file = UndoFileWriter::begin(header, sink);
-    let items = &plan.items;
     let mut outcome = ApplyOutcome::default();
     let mut created_objects: BTreeMap<ObjectId, Value> = BTreeMap::new();
-    let mut failed = Vec::new();
-    let mut attempt = async |item: &PlanItem| {
-        let policy = &plan.overwrite_policy;
-        apply_item(
-            api,
-            policy,
-            item,
-            &mut outcome,
-            &mut created_objects,
-            &mut undo_file,
-            sink,
-        )
-        .await
+    let mut attempt = async |item: &PlanItem| -> Result<(), kube::Error> {
+        let written = match &item.action {
+            ObjectAction::Skip(_) => return Ok(()),
+            ObjectAction::Create => create_item(api, item).await,
+            ObjectAction::Patch(patch) => patch_object(api, &object_or_stub(item), patch).await,
+            ObjectAction::Overwrite => overwrite_item(api, &plan.overwrite_policy, item).await,
+        };
+        if written
+            .as_ref()
+            .is_err_and(|error| !matches!(error, kube::Error::Api(_)))
+        {
+            undo_file.add(UndoRecord::unconfirmed(&object_or_stub(item)));
+        }
+        let written = written?;
+        undo_file.add(UndoRecord::new(written.before.as_ref(), &written.object));
+        let change = match item.action {
+            ObjectAction::Create => {
+                outcome.created += 1;
+                AppliedChangeKind::Created
+            }
+            _ => {
+                outcome.changed += 1;
+                AppliedChangeKind::Updated
+            }
+        };
+        sink(ObjectRestoreEvent::Changed(change, &item.id));
+        for note in &written.notes {
+            sink(ObjectRestoreEvent::Adjusted(&item.id, note));
+        }
+        if item.id.kind == "CustomResourceDefinition" {
+            wait_for_crd(api, &item.object).await;
+        }
+        if written.before.is_none() {
+            created_objects.insert(item.id.clone(), written.object);
+        }
+        Ok(())
     };
+    let mut failed = Vec::new();
     let mut retries = Vec::new();
-    for item in items {
+    for item in &plan.items {
         if let Err(error) = attempt(item).await {
             retries.push((item, error));
         }
@@ -160,70 +168,25 @@ pub async fn apply(
         }
     }
     outcome.failed = failed;
-    for item in items {
-        if let Some(object) = created_objects.get(&item.id).cloned() {
-            match restore_deferred_fields(api, item, &object, &created_objects).await {
-                Ok(Some(newest)) => undo_file.add(UndoRecord::new(None, &newest)),
-                Ok(None) => {}
-                Err(error) => {
-                    let problem = api_error_message(&error);
-                    outcome.failed.push((
-                        item.id.clone(),
-                        format!(
-                            "restored, but its owner references, managed fields or status could \
-                             not be set: {problem}"
-                        ),
-                    ));
-                }
+    for item in &plan.items {
+        let Some(object) = created_objects.get(&item.id) else {
+            continue;
+        };
+        match restore_deferred_fields(api, item, object, &created_objects).await {
+            Ok(Some(newest)) => undo_file.add(UndoRecord::new(None, &newest)),
+            Ok(None) => {}
+            Err(error) => {
+                let problem = format!(
+                    "restored, but its owner references, managed fields or status could not be \
+                     set: {}",
+                    api_error_message(&error)
+                );
+                outcome.failed.push((item.id.clone(), problem));
             }
         }
     }
     outcome.has_undo_file = undo_file.is_saved();
     outcome
-}
-
-async fn apply_item(
-    api: &mut DynamicClient,
-    policy: &OverwritePolicy,
-    item: &PlanItem,
-    outcome: &mut ApplyOutcome,
-    created_objects: &mut BTreeMap<ObjectId, Value>,
-    undo_file: &mut UndoFileWriter<'_>,
-    sink: RestoreEventSink<'_>,
-) -> Result<(), kube::Error> {
-    let written = match write_item(api, policy, item).await {
-        Ok(Some(written)) => written,
-        Ok(None) => return Ok(()),
-        Err(error) => {
-            let is_api_error = matches!(error, kube::Error::Api(_));
-            if !is_api_error {
-                undo_file.add(UndoRecord::unconfirmed(&object_or_stub(item)));
-            }
-            return Err(error);
-        }
-    };
-    undo_file.add(UndoRecord::new(written.before.as_ref(), &written.object));
-    let change = match item.action {
-        ObjectAction::Create => {
-            outcome.created += 1;
-            AppliedChangeKind::Created
-        }
-        _ => {
-            outcome.changed += 1;
-            AppliedChangeKind::Updated
-        }
-    };
-    sink(ObjectRestoreEvent::Changed(change, &item.id));
-    for note in &written.notes {
-        sink(ObjectRestoreEvent::Adjusted(&item.id, note));
-    }
-    if item.id.kind == "CustomResourceDefinition" {
-        wait_for_crd(api, &item.object).await;
-    }
-    if written.before.is_none() {
-        created_objects.insert(item.id.clone(), written.object);
-    }
-    Ok(())
 }
 
 /// Restores a new object's owner references (with the new UIDs), managed fields and status. Returns
@@ -310,18 +273,15 @@ async fn find_owner_uid(
 ) -> Result<Option<Value>, kube::Error> {
     for id in item.id.owner_candidates(reference) {
         let live = match created_objects.get(&id) {
-            Some(created_objects) => Some(created_objects.clone()),
+            Some(created) => Some(created.clone()),
             None => {
-                let field = |name: &str| reference.get(name).cloned().unwrap_or_default();
-                let mut metadata = json!({"name": id.name});
-                if let Some(metadata) = metadata.as_object_mut()
-                    && !id.namespace.is_empty()
-                {
-                    metadata.insert("namespace".into(), id.namespace.as_str().into());
-                }
-                let owner = json!({
-                    "apiVersion": field("apiVersion"), "kind": field("kind"), "metadata": metadata,
+                let mut owner = json!({
+                    "apiVersion": reference["apiVersion"], "kind": reference["kind"],
+                    "metadata": {"name": id.name},
                 });
+                if !id.namespace.is_empty() {
+                    set_field(&mut owner, "/metadata", "namespace", id.namespace.into());
+                }
                 api.get(&owner).await?
             }
         };

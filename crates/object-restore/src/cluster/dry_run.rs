@@ -15,7 +15,7 @@ fn missed_run_warning(changes: &ObjectFieldChanges) -> Option<String> {
     let unsuspends = |change: &FieldChange| {
         change.field == "spec.suspend" && change.to != Some(Value::Bool(true))
     };
-    let is_cron_job = changes.id.group == "batch" && changes.id.kind == "CronJob";
+    let is_cron_job = changes.id.is("batch", "CronJob");
     (is_cron_job && changes.fields.iter().any(unsuspends)).then(|| {
         "warning: restoring this CronJob unsuspends it, so it may start a Job immediately if it \
          missed a scheduled run"
@@ -53,7 +53,7 @@ pub(super) async fn validate(
         }
         let checked = match (&item.action, live.get(&item.id)) {
             (ObjectAction::Create, _) => {
-                let written = write_object::create(api, &item.object, true).await;
+                let written = write_object::write(api, &item.object, None, true).await;
                 written.map(|written| item.notes.extend(written.notes))
             }
             (ObjectAction::Overwrite, Some(old)) => {

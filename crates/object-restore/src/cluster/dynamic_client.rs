@@ -1,6 +1,6 @@
 //! Reads and writes objects of any kind through the API server, with the user's permissions.
 
-use crate::plan::{ObjectId, str_at};
+use crate::plan::{array_items, str_at};
 use kube::Client;
 use kube::api::{
     DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
@@ -32,10 +32,6 @@ pub struct DynamicClient {
     client: Client,
     /// The discovered kinds, by API version.
     versions: BTreeMap<String, BTreeMap<String, ServedResource>>,
-}
-
-pub(super) fn is_not_found(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 404)
 }
 
 fn api_root_path(api_version: &str) -> String {
@@ -91,11 +87,10 @@ impl DynamicClient {
     ) -> Result<&BTreeMap<String, ServedResource>, kube::Error> {
         if !self.versions.contains_key(api_version) {
             let response = match self.get_list(&api_root_path(api_version)).await {
-                Err(error) if is_not_found(&error) => Value::Null,
+                Err(error) if http_status(&error) == 404 => Value::Null,
                 response => response?,
             };
-            let resources = response.get("resources").and_then(Value::as_array);
-            let kinds = resources.into_iter().flatten().filter_map(|resource| {
+            let kinds = array_items(&response, "/resources").filter_map(|resource| {
                 let plural = str_at(resource, "/name");
                 let served = ServedResource {
                     plural: plural.into(),
@@ -109,14 +104,12 @@ impl DynamicClient {
         Ok(self.versions.get(api_version).unwrap_or(&NONE))
     }
 
-    /// Returns the URL path of the object's collection. If its API version is not served, switches
-    /// the object to the preferred version.
-    async fn collection_path(&mut self, object: &mut Value) -> Result<String, kube::Error> {
-        let (mut api_version, kind) = (
-            str_at(object, "/apiVersion").to_string(),
-            str_at(object, "/kind").to_string(),
-        );
-        let mut served = self.discover_kinds(&api_version).await?.get(&kind).cloned();
+    /// Returns a request builder for the object's collection, and the API version to use. That is
+    /// the preferred version if the object's own is not served.
+    async fn collection(&mut self, object: &Value) -> Result<(Request, String), kube::Error> {
+        let mut api_version = str_at(object, "/apiVersion").to_string();
+        let kind = str_at(object, "/kind");
+        let mut served = self.discover_kinds(&api_version).await?.get(kind).cloned();
         if served.is_none()
             && let Some((group, _)) = api_version.split_once('/')
         {
@@ -126,34 +119,30 @@ impl DynamicClient {
                 .ok()
                 .and_then(|group| group.pointer("/preferredVersion/groupVersion"));
             if let Some(preferred) = preferred.and_then(Value::as_str) {
-                served = self.discover_kinds(preferred).await?.get(&kind).cloned();
+                served = self.discover_kinds(preferred).await?.get(kind).cloned();
                 api_version = preferred.into();
             }
         }
         let served = served.ok_or_else(|| not_served(object))?;
-        if let Some(version) = object.get_mut("apiVersion") {
-            *version = api_version.as_str().into();
-        }
         let namespace = object
             .pointer("/metadata/namespace")
             .and_then(Value::as_str);
         let root = api_root_path(&api_version);
-        Ok(match namespace.filter(|_| served.is_namespaced) {
+        let path = match namespace.filter(|_| served.is_namespaced) {
             Some(namespace) => format!("{root}/namespaces/{namespace}/{}", served.plural),
             None => format!("{root}/{}", served.plural),
-        })
+        };
+        Ok((Request::new(path), api_version))
     }
 
     pub(super) async fn get(&mut self, object: &Value) -> Result<Option<Value>, kube::Error> {
-        let mut object = object.clone();
-        let path = match self.collection_path(&mut object).await {
-            Err(error) if is_not_found(&error) => return Ok(None),
-            path => path?,
+        let (collection, _) = match self.collection(object).await {
+            Err(error) if http_status(&error) == 404 => return Ok(None),
+            found => found?,
         };
-        let name = ObjectId::from_object(&object).name;
-        let request = Request::new(path).get(&name, &GetParams::default());
+        let request = collection.get(str_at(object, "/metadata/name"), &GetParams::default());
         match self.request(request).await {
-            Err(error) if is_not_found(&error) => Ok(None),
+            Err(error) if http_status(&error) == 404 => Ok(None),
             found => found.map(Some),
         }
     }
@@ -191,14 +180,28 @@ impl DynamicClient {
         Ok(items)
     }
 
-    fn params(mode: WriteMode) -> PostParams {
-        PostParams {
+    /// Creates an object, or replaces it if it `exists`.
+    pub(super) async fn write(
+        &mut self,
+        object: &Value,
+        exists: bool,
+        mode: WriteMode,
+    ) -> Result<Value, kube::Error> {
+        let (collection, api_version) = self.collection(object).await?;
+        let mut object = object.clone();
+        if let Some(version) = object.get_mut("apiVersion") {
+            *version = api_version.into();
+        }
+        let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
+        let params = PostParams {
             dry_run: mode != WriteMode::Write,
             field_manager: Some(FIELD_MANAGER.into()),
-        }
-    }
-
-    async fn send(&self, built: BuiltRequest, mode: WriteMode) -> Result<Value, kube::Error> {
+        };
+        let built = if exists {
+            collection.replace(str_at(&object, "/metadata/name"), &params, body)
+        } else {
+            collection.create(&params, body)
+        };
         let mut request = built.map_err(kube::Error::BuildRequest)?;
         if mode == WriteMode::StrictDryRun {
             let uri = format!("{}&fieldValidation=Strict", request.uri());
@@ -210,45 +213,19 @@ impl DynamicClient {
         self.client.request(request).await
     }
 
-    pub(super) async fn create(
-        &mut self,
-        object: &Value,
-        mode: WriteMode,
-    ) -> Result<Value, kube::Error> {
-        let mut object = object.clone();
-        let path = self.collection_path(&mut object).await?;
-        let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
-        let request = Request::new(path).create(&Self::params(mode), body);
-        self.send(request, mode).await
-    }
-
-    pub(super) async fn replace(
-        &mut self,
-        object: &Value,
-        mode: WriteMode,
-    ) -> Result<Value, kube::Error> {
-        let mut object = object.clone();
-        let path = self.collection_path(&mut object).await?;
-        let name = ObjectId::from_object(&object).name;
-        let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
-        let request = Request::new(path).replace(&name, &Self::params(mode), body);
-        self.send(request, mode).await
-    }
-
     /// Applies a JSON merge patch.
     pub(super) async fn patch(
         &mut self,
         object: &Value,
         patch: &Value,
     ) -> Result<Value, kube::Error> {
-        let mut object = object.clone();
-        let path = self.collection_path(&mut object).await?;
-        let name = ObjectId::from_object(&object).name;
+        let (collection, _) = self.collection(object).await?;
+        let name = str_at(object, "/metadata/name");
         let params = PatchParams {
             field_manager: Some(FIELD_MANAGER.into()),
             ..PatchParams::default()
         };
-        let request = Request::new(path).patch(&name, &params, &Patch::Merge(patch));
+        let request = collection.patch(name, &params, &Patch::Merge(patch));
         self.request(request).await
     }
 
@@ -258,36 +235,33 @@ impl DynamicClient {
         object: &Value,
         status: &Value,
     ) -> Result<Value, kube::Error> {
-        let mut resolved = object.clone();
-        let path = self.collection_path(&mut resolved).await?;
-        let name = ObjectId::from_object(&resolved).name;
+        let (collection, _) = self.collection(object).await?;
+        let name = str_at(object, "/metadata/name");
         let patch = json!({"status": status});
-        let request = Request::new(path).patch_subresource(
-            "status",
-            &name,
-            &PatchParams::default(),
-            &Patch::Merge(&patch),
-        );
+        let params = PatchParams::default();
+        let request = collection.patch_subresource("status", name, &params, &Patch::Merge(&patch));
         match self.request(request).await {
-            Err(error) if is_not_found(&error) => self.patch(object, &patch).await,
+            Err(error) if http_status(&error) == 404 => self.patch(object, &patch).await,
             patched => patched,
         }
     }
 
     /// Deletes an object and its dependents, unless it has changed since it was read.
     pub(super) async fn delete(&mut self, live: &Value) -> Result<(), kube::Error> {
-        let mut object = live.clone();
-        let path = self.collection_path(&mut object).await?;
-        let part = |name: &str| {
-            live.pointer(&format!("/metadata/{name}"))?
-                .as_str()
-                .map(str::to_string)
-        };
+        let (collection, _) = self.collection(live).await?;
+        let part = |name: &str| Some(live.get("metadata")?.get(name)?.as_str()?.to_string());
         let params = DeleteParams::background().preconditions(Preconditions {
             uid: part("uid"),
             resource_version: part("resourceVersion"),
         });
-        let request = Request::new(path).delete(&ObjectId::from_object(&object).name, &params);
+        let request = collection.delete(str_at(live, "/metadata/name"), &params);
         self.request(request).await.map(|_| ())
+    }
+}
+
+pub(super) fn http_status(error: &kube::Error) -> u16 {
+    match error {
+        kube::Error::Api(status) => status.code,
+        _ => 0,
     }
 }

@@ -57,18 +57,12 @@ pub enum ObjectRestoreEvent<'e> {
 impl fmt::Display for ObjectRestoreEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            ObjectRestoreEvent::Changed(AppliedChangeKind::Created, id) => {
-                write!(f, "created {id}")
-            }
-            ObjectRestoreEvent::Changed(AppliedChangeKind::Updated, id) => {
-                write!(f, "updated {id}")
-            }
-            ObjectRestoreEvent::Changed(AppliedChangeKind::Reverted, id) => {
-                write!(f, "reverted {id}")
-            }
-            ObjectRestoreEvent::Changed(AppliedChangeKind::Deleted, id) => {
-                write!(f, "deleted {id}")
-            }
+            ObjectRestoreEvent::Changed(kind, id) => match kind {
+                AppliedChangeKind::Created => write!(f, "created {id}"),
+                AppliedChangeKind::Updated => write!(f, "updated {id}"),
+                AppliedChangeKind::Reverted => write!(f, "reverted {id}"),
+                AppliedChangeKind::Deleted => write!(f, "deleted {id}"),
+            },
             ObjectRestoreEvent::Adjusted(id, note) => write!(f, "{id}: {note}"),
             ObjectRestoreEvent::VolumeAtRisk { name, command } => write!(
                 f,

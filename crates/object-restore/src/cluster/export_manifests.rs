@@ -35,13 +35,6 @@ pub enum ExportedManifest {
     },
 }
 
-fn skipped(id: &ObjectId, reason: Option<&'static str>) -> ExportedManifest {
-    ExportedManifest::Skipped {
-        id: id.clone(),
-        reason,
-    }
-}
-
 /// Builds the manifests from the original objects. The plan's own objects may be edited, for
 /// example to scale down a database that is waiting for its data.
 pub fn export_manifests(
@@ -67,30 +60,24 @@ pub fn export_manifests(
         let Some(mut object) = originals.remove(&item.id) else {
             continue;
         };
-        // The owner recreates such objects, as a Deployment does its ReplicaSets.
+        let id = item.id.clone();
         let mut owners = array_items(&object, "/metadata/ownerReferences");
-        if owners.any(|owner| owner["controller"] == true) {
-            manifests.push(skipped(&item.id, Some("managed by a controller")));
+        let reason = if owners.any(|owner| owner["controller"] == true) {
+            // The owner recreates such objects, as a Deployment does its ReplicaSets.
+            Some("managed by a controller")
+        } else if id.is("", "Secret") || id.is("", "PersistentVolume") {
+            // A Secret would stay readable in the Git history for years, and a PersistentVolume
+            // belongs to one claim in one cluster.
+            None
+        } else if id.kind == "ServiceAccount" && id.name == "default" {
+            Some("created automatically in every namespace")
+        } else {
+            strip_server_fields(&mut object);
+            strip_assigned_values(&mut object);
+            manifests.push(ExportedManifest::Object(object));
             continue;
-        }
-        // A Secret would stay readable in the Git history for years, and a PersistentVolume belongs
-        // to one claim in one cluster.
-        if item.id.group.is_empty()
-            && ["Secret", "PersistentVolume"].contains(&item.id.kind.as_str())
-        {
-            manifests.push(skipped(&item.id, None));
-            continue;
-        }
-        if item.id.kind == "ServiceAccount" && item.id.name == "default" {
-            manifests.push(skipped(
-                &item.id,
-                Some("created automatically in every namespace"),
-            ));
-            continue;
-        }
-        strip_server_fields(&mut object);
-        strip_assigned_values(&mut object);
-        manifests.push(ExportedManifest::Object(object));
+        };
+        manifests.push(ExportedManifest::Skipped { id, reason });
     }
     manifests
 }

@@ -1,10 +1,9 @@
 //! Reads the live objects that a restore plan depends on.
 
-use super::dynamic_client::{DynamicClient, is_not_found};
+use super::dynamic_client::{DynamicClient, http_status};
 use super::error::ObjectRestoreError;
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
-use super::write_object::http_status;
-use crate::plan::{ObjectId, array_items};
+use crate::plan::{ObjectId, array_items, is_being_deleted};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -109,7 +108,7 @@ async fn read_settled_namespace(
             .map_err(|error| ObjectRestoreError::ReadNamespace(name.into(), Box::new(error)))?;
         let Some(terminating) = namespace
             .as_ref()
-            .filter(|namespace| namespace.pointer("/metadata/deletionTimestamp").is_some())
+            .filter(|namespace| is_being_deleted(namespace))
         else {
             return Ok(namespace);
         };
@@ -163,11 +162,9 @@ async fn add_claims_and_scalers(
                 }),
             }
         }
-        live.extend(
-            found
-                .into_iter()
-                .map(|object| (ObjectId::from_object(&object), object)),
-        );
+        for object in found {
+            live.insert(ObjectId::from_object(&object), object);
+        }
     }
     Ok(())
 }
@@ -179,7 +176,7 @@ pub async fn argo_applications(api: &mut DynamicClient, sink: RestoreEventSink<'
     match applications.await {
         Ok(applications) => applications,
         Err(error) => {
-            if !is_not_found(&error) {
+            if http_status(&error) != 404 {
                 sink(ObjectRestoreEvent::ApplicationsUnknown(&error));
             }
             Vec::new()

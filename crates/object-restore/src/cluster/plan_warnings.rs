@@ -80,16 +80,10 @@ pub async fn check_earlier_deletion(
         .ok()?;
     // Entries are sorted newest first.
     let deletion_times = log.entries.iter().filter_map(|event| {
-        event.fields.iter().find_map(|change| {
-            let is_deletion = change.field == "metadata.deletionTimestamp";
-            change
-                .to
-                .as_ref()?
-                .as_str()?
-                .parse::<Timestamp>()
-                .ok()
-                .filter(|_| is_deletion)
-        })
+        let changes = event.fields.iter();
+        changes
+            .filter(|change| change.field == "metadata.deletionTimestamp")
+            .find_map(|change| change.to.as_ref()?.as_str()?.parse::<Timestamp>().ok())
     });
     // Skip the deletion being restored, whose timestamp has a resolution of one second.
     let mut earlier =

@@ -4,7 +4,7 @@ use super::dynamic_client::DynamicClient;
 use super::error::ObjectRestoreError;
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
 use super::live_objects::namespace_stub;
-use crate::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, build_restore_plan};
+use crate::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, build_restore_plan, set_field};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
@@ -30,9 +30,7 @@ async fn volumes_at_risk(
         };
         for mut claim in api.list_in_namespace(&name, "v1", CLAIM_KIND).await? {
             // Every claim in a terminating namespace is eventually marked for deletion.
-            if let Some(metadata) = claim.get_mut("metadata").and_then(Value::as_object_mut) {
-                metadata.insert("deletionTimestamp".into(), since.clone());
-            }
+            set_field(&mut claim, "/metadata", "deletionTimestamp", since.clone());
             live.insert(ObjectId::from_object(&claim), claim);
         }
         terminating.insert(name);

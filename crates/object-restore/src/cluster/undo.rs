@@ -1,15 +1,17 @@
 //! Plans and carries out the undo of a restore, reverting only what its undo file records.
 
-use super::dynamic_client::{DynamicClient, WriteMode};
+use super::dynamic_client::{DynamicClient, WriteMode, http_status};
 use super::error::ObjectRestoreError;
 use super::event::{AppliedChangeKind, ObjectRestoreEvent, RestoreEventSink};
 use super::field_changes::ObjectFieldChanges;
 use super::history_source::{ObjectHistorySource, PointInTime};
 use super::undo_file::{self, UndoProgress, cluster_id};
-use super::write_object::{MAX_ATTEMPTS, WrittenObject, http_status, restore_field_ownership};
+use super::write_object::{
+    MAX_ATTEMPTS, WrittenObject, restore_field_ownership, set_managed_fields,
+};
 use crate::plan::{
-    ObjectAction, ObjectId, ObjectRestorePlan, UndoRecord, array_items, required_objects,
-    undo_change,
+    ObjectAction, ObjectId, ObjectRestorePlan, UndoConflict, UndoRecord, array_at, array_items,
+    is_being_deleted, required_objects, undo_change,
 };
 use cluster_client::api_error_message;
 use jiff::Timestamp;
@@ -18,7 +20,20 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const REPLICAS_UNCHANGED: &str = "replica count left unchanged; adjust it with kubectl scale";
+/// Why the restore of an object was not undone.
+#[derive(Debug, thiserror::Error)]
+enum NotUndone {
+    #[error("no longer exists")]
+    Gone,
+    #[error("replica count left unchanged; adjust it with kubectl scale")]
+    ReplicasUnchanged,
+    #[error("modified by a later restore; undo that restore first")]
+    RestoredAgain,
+    #[error(transparent)]
+    Conflict(#[from] UndoConflict),
+    #[error("{}", api_error_message(.0))]
+    Api(#[from] kube::Error),
+}
 
 /// An object that the restore modified, with its states before and after.
 struct PendingRevert {
@@ -181,7 +196,7 @@ async fn classify(
         let id = record.id();
         let Some(current) = live.get(&id) else {
             if record.before.is_some() {
-                plan.refused.push((id, "no longer exists".into()));
+                plan.refused.push((id, NotUndone::Gone.to_string()));
             }
             continue;
         };
@@ -192,7 +207,7 @@ async fn classify(
             plan.kept.push((id, keep_reason.unwrap_or_default().into()));
             continue;
         }
-        if is_created && current.pointer("/metadata/deletionTimestamp").is_some() {
+        if is_created && is_being_deleted(current) {
             continue;
         }
         let uid = current.pointer("/metadata/uid").and_then(Value::as_str);
@@ -349,19 +364,18 @@ pub async fn plan_undo(
         let live = api.get(&revert.record.object).await;
         if let Some(live) = live.map_err(ObjectRestoreError::read_live)? {
             let reverted = undo_change(&revert.before, &revert.after, &live);
-            let replicas = |object: &Value| object.pointer("/spec/replicas").cloned();
             let reason = if reverted != live {
                 None
-            } else if replicas(&revert.before) != replicas(&live) {
-                Some(REPLICAS_UNCHANGED)
+            } else if revert.before.pointer("/spec/replicas") != live.pointer("/spec/replicas") {
+                Some(NotUndone::ReplicasUnchanged)
             } else if undo_change(&revert.after, &revert.before, &live) == live {
                 // The object has neither the restored values nor the earlier ones.
-                Some("modified by a later restore; undo that restore first")
+                Some(NotUndone::RestoredAgain)
             } else {
                 None
             };
             if let Some(reason) = reason {
-                plan.refused.push((id, reason.into()));
+                plan.refused.push((id, reason.to_string()));
                 continue;
             }
             plan.changes.push(ObjectFieldChanges {
@@ -381,8 +395,12 @@ pub async fn undo(
     plan: UndoPlan,
     sink: RestoreEventSink<'_>,
 ) -> Result<UndoOutcome, ObjectRestoreError> {
-    let mut progress = UndoProgress::open(&plan.undo_file)?;
-    let (mut counts, mut problems) = ([0, 0], plan.refused);
+    let mut outcome = UndoOutcome {
+        deleted: 0,
+        reverted: 0,
+        failed: plan.refused,
+        progress: UndoProgress::open(&plan.undo_file)?,
+    };
     let changes = plan.change.iter().map(|entry| (&entry.record, Some(entry)));
     let deletions = plan.delete.iter().map(|entry| (entry, None));
     for (record, change) in changes.chain(deletions) {
@@ -390,110 +408,74 @@ pub async fn undo(
             Some(change) => revert_change(api, change).await,
             None => delete(api, record).await,
         };
-        match result {
-            Ok(Ok(())) => {
-                let [deleted, changed] = &mut counts;
-                let (count, kind) = match change {
-                    Some(_) => (changed, AppliedChangeKind::Reverted),
-                    None => (deleted, AppliedChangeKind::Deleted),
-                };
-                *count += 1;
-                sink(ObjectRestoreEvent::Changed(kind, &record.id()));
-                progress.record_undone(record)?;
-            }
-            Ok(Err(reason)) => problems.push((record.id(), reason)),
-            Err(error) => problems.push((record.id(), api_error_message(&error))),
+        if let Err(reason) = result {
+            outcome.failed.push((record.id(), reason.to_string()));
+            continue;
         }
+        let (count, kind) = match change {
+            Some(_) => (&mut outcome.reverted, AppliedChangeKind::Reverted),
+            None => (&mut outcome.deleted, AppliedChangeKind::Deleted),
+        };
+        *count += 1;
+        sink(ObjectRestoreEvent::Changed(kind, &record.id()));
+        outcome.progress.record_undone(record)?;
     }
-    let [deleted, reverted] = counts;
-    Ok(UndoOutcome {
-        deleted,
-        reverted,
-        failed: problems,
-        progress,
-    })
+    Ok(outcome)
 }
 
-/// Deletes a restored object, retrying on conflicts. The inner error is the reason for keeping it.
-async fn delete(
-    api: &mut DynamicClient,
-    record: &UndoRecord,
-) -> Result<Result<(), String>, kube::Error> {
+/// Deletes a restored object, retrying on conflicts.
+async fn delete(api: &mut DynamicClient, record: &UndoRecord) -> Result<(), NotUndone> {
     let mut tries = 0;
-    loop {
-        let Some(live) = api.get(&record.object).await? else {
-            return Ok(Ok(()));
-        };
-        if let Err(reason) = record.check_undoable(&live) {
-            return Ok(Err(reason.to_string()));
-        }
+    while let Some(live) = api.get(&record.object).await? {
+        record.check_undoable(&live)?;
         tries += 1;
         match api.delete(&live).await {
-            Err(error) if http_status(&error) == 404 => return Ok(Ok(())),
+            Err(error) if http_status(&error) == 404 => break,
             Err(error) if http_status(&error) == 409 && tries < MAX_ATTEMPTS => {}
-            deleted => return deleted.map(Ok),
+            deleted => return Ok(deleted?),
         }
     }
+    Ok(())
 }
 
-/// Restores the field managers of a fully reverted object, so that an earlier restore can be undone
-/// too.
-async fn reset_managed_fields(
-    api: &mut DynamicClient,
-    object: &Value,
-    fields: Option<&Vec<Value>>,
-) -> Result<(), kube::Error> {
-    let Some(fields) = fields else { return Ok(()) };
-    let version = object.pointer("/metadata/resourceVersion");
-    let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
-    match api.patch(object, &patch).await {
-        // Another client has modified the object in the meantime.
-        Err(error) if http_status(&error) == 409 => Ok(()),
-        patched => patched.map(|_| ()),
-    }
-}
-
-/// Reverts a modified object. The inner error is the reason why it was not reverted.
-async fn revert_change(
-    api: &mut DynamicClient,
-    change: &PendingRevert,
-) -> Result<Result<(), String>, kube::Error> {
+/// Reverts a modified object, retrying on conflicts.
+async fn revert_change(api: &mut DynamicClient, change: &PendingRevert) -> Result<(), NotUndone> {
+    let PendingRevert {
+        record,
+        before,
+        after,
+    } = change;
     let mut tries = 0;
-    loop {
-        let Some(live) = api.get(&change.record.object).await? else {
-            return Ok(Err("no longer exists".into()));
-        };
-        if let Err(reason) = change.record.check_undoable(&live) {
-            return Ok(Err(reason.to_string()));
-        }
-        let object = undo_change(&change.before, &change.after, &live);
+    let (live, object) = loop {
+        let live = api.get(&record.object).await?.ok_or(NotUndone::Gone)?;
+        record.check_undoable(&live)?;
+        let object = undo_change(before, after, &live);
         if object == live {
-            let replicas = |state: &Value| state.pointer("/spec/replicas").cloned();
-            return Ok(if replicas(&change.before) == replicas(&live) {
-                Ok(())
-            } else {
-                Err(REPLICAS_UNCHANGED.into())
-            });
+            let is_same = before.pointer("/spec/replicas") == live.pointer("/spec/replicas");
+            return is_same.then_some(()).ok_or(NotUndone::ReplicasUnchanged);
         }
         tries += 1;
-        match api.replace(&object, WriteMode::Write).await {
+        match api.write(&object, true, WriteMode::Write).await {
             Err(error) if http_status(&error) == 409 && tries < MAX_ATTEMPTS => {}
-            Err(error) => return Err(error),
-            Ok(object) => {
-                let fields = change.before.pointer("/metadata/managedFields");
-                let fields = fields.and_then(Value::as_array);
-                if change.record.is_latest_write(&live) {
-                    return reset_managed_fields(api, &object, fields).await.map(Ok);
-                }
-                let mut written = WrittenObject {
-                    object,
-                    before: None,
-                    notes: Vec::new(),
-                };
-                let fields = fields.map_or(&[][..], Vec::as_slice);
-                restore_field_ownership(api, fields, &mut written).await;
-                return Ok(Ok(()));
-            }
+            written => break (live, written?),
+        }
+    };
+    if !record.is_latest_write(&live) {
+        let mut written = WrittenObject {
+            object,
+            before: None,
+            notes: Vec::new(),
+        };
+        let fields = array_at(before, "/metadata/managedFields");
+        restore_field_ownership(api, fields, &mut written).await;
+    } else if let Some(Value::Array(fields)) = before.pointer("/metadata/managedFields") {
+        // A fully reverted object gets its field managers back, so that an earlier restore can be
+        // undone too.
+        match set_managed_fields(api, &object, fields).await {
+            // Another client has modified the object in the meantime.
+            Err(error) if http_status(&error) == 409 => {}
+            patched => drop(patched?),
         }
     }
+    Ok(())
 }

@@ -5,11 +5,12 @@
 use super::dynamic_client::DynamicClient;
 use super::error::UndoFileError;
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
+use super::live_objects::namespace_stub;
 use crate::plan::UndoRecord;
 use disk::regular_file::read_small;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -96,9 +97,8 @@ impl<'s> UndoFileWriter<'s> {
 
 /// Identifies the cluster by the UID of `kube-system`, or by `address` if the user may not read it.
 pub(super) async fn cluster_id(api: &mut DynamicClient, address: &str) -> String {
-    let system =
-        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}});
-    let system = api.get(&system).await.unwrap_or_default();
+    let system = api.get(&namespace_stub("kube-system")).await;
+    let system = system.unwrap_or_default();
     let uid =
         system.and_then(|system| Some(system.pointer("/metadata/uid")?.as_str()?.to_string()));
     uid.unwrap_or_else(|| address.into())
@@ -263,6 +263,7 @@ impl UndoProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn truncated_undo_file_is_readable() {

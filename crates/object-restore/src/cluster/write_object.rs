@@ -1,8 +1,8 @@
 //! Creates or overwrites one object, optionally as a server-side dry run.
 
-use super::dynamic_client::{DynamicClient, FIELD_MANAGER, WriteMode};
+use super::dynamic_client::{DynamicClient, FIELD_MANAGER, WriteMode, http_status};
 use crate::plan::{
-    FieldRevertResult, OverwritePolicy, PlanItem, drop_conflicting_allocation,
+    FieldRevertResult, OverwritePolicy, PlanItem, array_at, drop_conflicting_allocation,
     reassign_applied_fields,
 };
 use cluster_client::api_error_message;
@@ -17,13 +17,6 @@ pub(super) struct WrittenObject {
     pub(super) before: Option<Value>,
     /// Notes on how the result differs from the plan.
     pub(super) notes: Vec<String>,
-}
-
-pub(super) fn http_status(error: &kube::Error) -> u16 {
-    match error {
-        kube::Error::Api(status) => status.code,
-        _ => 0,
-    }
 }
 
 fn rejected_fields(error: &kube::Error) -> Vec<String> {
@@ -49,7 +42,7 @@ fn unknown_fields(error: &kube::Error) -> Option<String> {
 
 /// Creates or replaces an object. If a Service's IPs or ports are taken, retries without them so
 /// that new ones are allocated.
-async fn write(
+pub(super) async fn write(
     api: &mut DynamicClient,
     object: &Value,
     live: Option<&Value>,
@@ -63,11 +56,7 @@ async fn write(
         WriteMode::Write
     };
     loop {
-        let written = match live {
-            Some(_) => api.replace(&object, mode).await,
-            None => api.create(&object, mode).await,
-        };
-        let error = match written {
+        let error = match api.write(&object, live.is_some(), mode).await {
             Ok(object) => {
                 return Ok(WrittenObject {
                     object,
@@ -95,14 +84,6 @@ async fn write(
     }
 }
 
-pub(super) async fn create(
-    api: &mut DynamicClient,
-    object: &Value,
-    dry_run: bool,
-) -> Result<WrittenObject, kube::Error> {
-    write(api, object, None, dry_run).await
-}
-
 pub(super) async fn overwrite(
     api: &mut DynamicClient,
     policy: &OverwritePolicy,
@@ -126,14 +107,11 @@ pub(super) async fn restore_field_ownership(
     written: &mut WrittenObject,
 ) {
     for _ in 0..MAX_ATTEMPTS {
-        let fields = written.object.pointer("/metadata/managedFields");
-        let fields = fields.and_then(Value::as_array);
-        let reassigned =
-            fields.and_then(|fields| reassign_applied_fields(old_fields, fields, FIELD_MANAGER));
-        let Some(fields) = reassigned else { return };
-        let version = written.object.pointer("/metadata/resourceVersion");
-        let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
-        match api.patch(&written.object, &patch).await {
+        let current = array_at(&written.object, "/metadata/managedFields");
+        let Some(fields) = reassign_applied_fields(old_fields, current, FIELD_MANAGER) else {
+            return;
+        };
+        match set_managed_fields(api, &written.object, &fields).await {
             Ok(object) => {
                 written.object = object;
                 return;
@@ -152,4 +130,15 @@ pub(super) async fn restore_field_ownership(
             }
         }
     }
+}
+
+/// Replaces the `managedFields` of an object, unless it has changed since it was read.
+pub(super) async fn set_managed_fields(
+    api: &mut DynamicClient,
+    object: &Value,
+    fields: &[Value],
+) -> Result<Value, kube::Error> {
+    let version = object.pointer("/metadata/resourceVersion");
+    let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
+    api.patch(object, &patch).await
 }

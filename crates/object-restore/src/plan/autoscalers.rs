@@ -1,9 +1,8 @@
 //! Keeps autoscalers from starting workloads that wait for data, and prevents unsafe scale-downs.
 
-use super::json_fields::str_at;
+use super::json_fields::{annotation, set_field, str_at};
 use super::object_id::ObjectId;
 use serde_json::{Value, json};
-use text::shell::ShellCommand;
 
 const PAUSED: &str = "autoscaling.keda.sh/paused-replicas";
 
@@ -30,17 +29,9 @@ pub(super) fn scale_target(scaler: &Value, id: &ObjectId) -> Option<ObjectId> {
 /// Returns `None` if no patch is needed, as for a HorizontalPodAutoscaler with `minReplicas` above
 /// 0.
 pub(super) fn pause_patch(scaler: &Value, id: &ObjectId) -> Option<(Value, String)> {
-    let kubectl = |program| {
-        ShellCommand::new(program)
-            .arg(id)
-            .option("-n", &id.namespace)
-    };
     if id.is("keda.sh", "ScaledObject") {
-        let annotations = scaler.pointer("/metadata/annotations");
-        let before = annotations
-            .and_then(|all| all.get(PAUSED))
-            .and_then(Value::as_str);
-        let annotate = kubectl("kubectl annotate");
+        let before = annotation(scaler, PAUSED).and_then(Value::as_str);
+        let annotate = id.command("kubectl annotate");
         let resume = match before {
             Some("0") => return None,
             Some(before) => annotate
@@ -58,7 +49,7 @@ pub(super) fn pause_patch(scaler: &Value, id: &ObjectId) -> Option<(Value, Strin
         let resume = json!({"spec": {"minReplicas": 0}});
         (
             json!({"spec": {"minReplicas": 1}}),
-            kubectl("kubectl patch").option("-p", resume).into(),
+            id.command("kubectl patch").option("-p", resume).into(),
         )
     })
 }
@@ -77,11 +68,8 @@ pub(super) fn is_unsafe_scale_down(object: &Value, live: &Value) -> bool {
 }
 
 pub(super) fn keep_live_replicas(object: &mut Value, live: &Value) {
-    if let (Some(spec), Some(live_count)) = (
-        object.get_mut("spec").and_then(Value::as_object_mut),
-        live.pointer("/spec/replicas"),
-    ) {
-        spec.insert("replicas".into(), live_count.clone());
+    if let Some(live_count) = live.pointer("/spec/replicas") {
+        set_field(object, "/spec", "replicas", live_count.clone());
     }
 }
 

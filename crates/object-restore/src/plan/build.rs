@@ -6,20 +6,21 @@ use super::item::{
     ObjectAction, PlanItem, autoscaling_paused_hint, crd_contents_hint, include_command,
     namespace_contents_hint, new_plan_item, new_token_warning,
 };
-use super::json_fields::{array_items, contains_patch, merge_into, str_at};
-use super::object_id::ObjectId;
+use super::json_fields::{array_items, contains_patch, is_being_deleted, merge_into, str_at};
+use super::object_id::{ObjectId, of_core_kind};
 use super::options::ObjectRestoreOptions;
 use super::overwrite_policy::{MODIFIED_BY_PREFIX, OverwritePolicy};
 use super::paused_workloads::{
     UnavailableClaims, WorkloadStart, autoscalers_to_pause, rebound_claims,
 };
 use super::pvc_data_recovery::{
-    VolumeInventory, VolumeOutcome, first_used_claim, is_being_deleted, keep_binding,
-    plan_named_volumes, prepare_claim,
+    VolumeInventory, VolumeOutcome, first_used_claim, keep_binding, plan_named_volumes,
+    prepare_claim, retain_patch,
 };
-use super::stateful_operators::remove_bootstrap_source;
+use super::skip_rules::KnownObjects;
+use super::stateful_operators::{pause_kafka, remove_bootstrap_source};
 use super::{autoscalers, one_off_tasks, skip_rules, stateful_operators};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -48,22 +49,7 @@ pub fn build_restore_plan(
         let id = ObjectId::from_object(object);
         (creation_rank(&id), id)
     });
-    let ids: BTreeSet<_> = past.iter().map(ObjectId::from_object).collect();
-    let will_exist = |id: &ObjectId| ids.contains(id) || live.contains_key(id);
-    let with_selector: BTreeSet<_> = past
-        .iter()
-        .chain(live.values())
-        .filter(|object| {
-            ObjectId::from_object(object).is("", "Service")
-                && object.pointer("/spec/selector").is_some()
-        })
-        .map(|service| {
-            let id = ObjectId::from_object(service);
-            (id.namespace, id.name)
-        })
-        .collect();
-    let has_selector =
-        |id: &ObjectId| with_selector.contains(&(id.namespace.clone(), id.name.clone()));
+    let known = KnownObjects::new(&past, live);
     let mut outcomes = decide_volume_outcomes(&past, live, &volumes, options);
     let unavailable = UnavailableClaims::new(&outcomes, live, &volumes);
     let mut blocked = stateful_operators::blocked_by_missing_data(
@@ -82,13 +68,7 @@ pub fn build_restore_plan(
     for mut object in past {
         let id = ObjectId::from_object(&object);
         let current = live.get(&id);
-        let is_live = |id: &ObjectId| live.contains_key(id);
-        let lookups = skip_rules::ObjectLookups {
-            has_service_selector: &has_selector,
-            will_exist: &will_exist,
-            is_live: &is_live,
-        };
-        let reason = skip_rules::reason_to_skip(&object, &id, options, &lookups);
+        let reason = skip_rules::reason_to_skip(&object, &id, options, &known);
         let is_request = one_off_tasks::is_one_shot(&object, &id, with_workloads.contains(&id));
         let mut notes = Vec::new();
         let action = match (reason, current) {
@@ -163,56 +143,43 @@ pub fn build_restore_plan(
                 }
             },
         };
-        let is_claim = id.is("", "PersistentVolumeClaim");
-        notes.extend(
-            current
-                .filter(|_| is_claim)
-                .and_then(|current| volumes.data_loss_warning(&object, current)),
-        );
+        let live_claim = current.filter(|_| id.is("", "PersistentVolumeClaim"));
+        notes.extend(live_claim.and_then(|claim| volumes.data_loss_warning(&object, claim)));
         let deferred = strip_metadata(&mut object);
         if current.is_none() {
             prepare_for_create(&mut object, &id, !deferred.owners.is_empty());
         }
-        let mut item = PlanItem {
-            action,
-            object,
-            notes,
-            is_empty_volume: false,
-            managed_fields: deferred.managed_fields,
-            owners: if stateful_operators::adopts_only_unowned(&id, &deferred.owners) {
-                Vec::new()
-            } else {
-                deferred.owners
-            },
-            status: None,
-            id,
-        };
+        let mut item = new_plan_item(id, action, object);
+        item.notes = notes;
+        item.managed_fields = deferred.managed_fields;
+        if !stateful_operators::adopts_only_unowned(&item.id, &deferred.owners) {
+            item.owners = deferred.owners;
+        }
         match item.action {
             ObjectAction::Create => {
                 item.notes.extend(crd_contents_hint(&item));
                 item.notes.extend(new_token_warning(&item));
-                item.notes.extend(namespace_contents_hint(&item, &ids));
+                item.notes
+                    .extend(namespace_contents_hint(&item, &known.past));
                 let bootstrap_note = remove_bootstrap_source(&mut item.object, &item.id);
                 item.notes.extend(bootstrap_note);
-                if let Some((status, note)) = stateful_operators::pause_kafka(
-                    &mut item.object,
-                    &item.id,
-                    deferred.status.as_ref(),
-                ) {
+                let status = deferred.status.as_ref();
+                if let Some((status, note)) = pause_kafka(&mut item.object, &item.id, status) {
                     item.status = Some(status);
                     item.notes.push(note);
                 }
-                defer_start(
-                    &mut item,
-                    &unavailable,
-                    options,
-                    live,
-                    &mut plan,
-                    &mut stopped,
-                );
+                match unavailable.stop_if_data_missing(&mut item.object, &item.id, options) {
+                    WorkloadStart::Now => {}
+                    WorkloadStart::Never(reason) => item.action = ObjectAction::Skip(reason),
+                    WorkloadStart::Later(note) => {
+                        item.notes.extend(note);
+                        plan.items.extend(autoscalers_to_pause(&item.id, live));
+                        stopped.insert(item.id.clone());
+                    }
+                }
             }
-            ObjectAction::Overwrite if item.id.is("", "PersistentVolumeClaim") => {
-                if let Some(current) = current {
+            ObjectAction::Overwrite => {
+                if let Some(current) = live_claim {
                     keep_binding(&mut item.object, current);
                 }
             }
@@ -244,10 +211,7 @@ fn decide_volume_outcomes(
     volumes: &VolumeInventory<'_>,
     options: &ObjectRestoreOptions,
 ) -> BTreeMap<ObjectId, VolumeOutcome> {
-    let claims = past
-        .iter()
-        .map(|object| (ObjectId::from_object(object), object));
-    let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));
+    let claims = of_core_kind(past, "PersistentVolumeClaim");
     let outcome = |(id, claim): (ObjectId, &Value)| {
         let current = live.get(&id);
         let outcome = match volumes.outcome_for_claim(claim, current) {
@@ -266,51 +230,22 @@ fn decide_volume_outcomes(
 
 /// Returns the owners of long-running workloads and Services.
 fn workload_owners(past: &[Value]) -> BTreeSet<ObjectId> {
-    let is_long_running = |id: &ObjectId| {
-        let kinds = [
-            "Deployment",
-            "StatefulSet",
-            "DaemonSet",
-            "ReplicaSet",
-            "Service",
-        ];
-        kinds.contains(&id.kind.as_str())
-    };
-    let workloads = past
-        .iter()
-        .map(|object| (ObjectId::from_object(object), object));
-    let owners = workloads
-        .filter(|(id, _)| is_long_running(id))
-        .flat_map(|(id, object)| {
-            array_items(object, "/metadata/ownerReferences")
-                .flat_map(|reference| id.owner_candidates(reference))
-                .collect::<Vec<_>>()
-        });
-    owners.collect()
-}
-
-/// Pauses a workload whose data is missing, and any autoscalers that would start it.
-fn defer_start(
-    item: &mut PlanItem,
-    unavailable: &UnavailableClaims,
-    options: &ObjectRestoreOptions,
-    live: &BTreeMap<ObjectId, Value>,
-    plan: &mut ObjectRestorePlan,
-    stopped: &mut BTreeSet<ObjectId>,
-) {
-    match unavailable.stop_if_data_missing(&mut item.object, &item.id, options) {
-        WorkloadStart::Now => {}
-        WorkloadStart::Never(reason) => item.action = ObjectAction::Skip(reason),
-        WorkloadStart::Later(note) => {
-            item.notes.extend(note);
-            for (id, stub, patch, resume) in autoscalers_to_pause(&item.id, live) {
-                let mut scaler = new_plan_item(id, ObjectAction::Patch(patch), stub);
-                scaler.notes.push(autoscaling_paused_hint(&resume));
-                plan.items.push(scaler);
-            }
-            stopped.insert(item.id.clone());
+    const LONG_RUNNING: [&str; 5] = [
+        "Deployment",
+        "StatefulSet",
+        "DaemonSet",
+        "ReplicaSet",
+        "Service",
+    ];
+    let mut owners = BTreeSet::new();
+    for object in past {
+        let id = ObjectId::from_object(object);
+        if LONG_RUNNING.contains(&id.kind.as_str()) {
+            let references = array_items(object, "/metadata/ownerReferences");
+            owners.extend(references.flat_map(|reference| id.owner_candidates(reference)));
         }
     }
+    owners
 }
 
 /// Adds the volume changes that a claim needs first, and notes what happens to its data.
@@ -325,9 +260,8 @@ fn apply_volume_outcome(item: &mut PlanItem, volume: VolumeOutcome, plan: &mut O
         ..
     } = &volume
     {
-        let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
         let note = "reclaim policy will be set to Retain to preserve the data".to_string();
-        add(name, ObjectAction::Patch(patch), Value::Null, note);
+        add(name, ObjectAction::Patch(retain_patch()), Value::Null, note);
     }
     if item.action != ObjectAction::Create {
         return;

@@ -1,7 +1,7 @@
 //! Edits an object so that it can be recreated: strips the metadata that must not carry over, and
 //! adjusts specific kinds.
 
-use super::json_fields::{remove_annotations, remove_field, str_at};
+use super::json_fields::{remove_annotations, remove_field, set_field, str_at};
 use super::object_id::ObjectId;
 use serde_json::{Map, Value, json};
 
@@ -43,18 +43,12 @@ pub(super) fn strip_metadata(object: &mut Value) -> DeferredFields {
         for field in SERVER_ASSIGNED_FIELDS {
             metadata.remove(field);
         }
-        let finalizers = metadata.get_mut("finalizers").and_then(Value::as_array_mut);
-        if let Some(finalizers) = finalizers {
-            finalizers.retain(|finalizer| {
-                finalizer
-                    .as_str()
-                    .is_none_or(|finalizer| !DELETION_FINALIZERS.contains(&finalizer))
-            });
+        if let Some(Value::Array(finalizers)) = metadata.get_mut("finalizers") {
+            finalizers
+                .retain(|finalizer| !DELETION_FINALIZERS.iter().any(|name| finalizer == name));
         }
     }
-    deferred.status = object
-        .as_object_mut()
-        .and_then(|object| object.remove("status"));
+    deferred.status = remove_field(object, "", "status");
     deferred
 }
 
@@ -65,9 +59,7 @@ pub(super) fn prepare_for_create(object: &mut Value, id: &ObjectId, has_owner: b
         ("batch", "Job") => prepare_job(object),
         ("apps", "ReplicaSet") if has_owner => {
             // The Deployment adopts it and sets the replica count.
-            if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-                spec.insert("replicas".into(), 0.into());
-            }
+            set_field(object, "/spec", "replicas", 0.into());
         }
         ("", "Secret") if str_at(object, "/type") == "kubernetes.io/service-account-token" => {
             // The old token is invalid. If it is absent, the token controller issues a new one.
@@ -76,7 +68,7 @@ pub(super) fn prepare_for_create(object: &mut Value, id: &ObjectId, has_owner: b
                 remove_field(object, "/data", field);
             }
         }
-        ("", "Namespace") => remove_field(object, "/spec", "finalizers"),
+        ("", "Namespace") => drop(remove_field(object, "/spec", "finalizers")),
         _ => {}
     }
 }
@@ -91,22 +83,16 @@ fn prepare_pod(object: &mut Value) {
         remove_field(object, "/spec", field);
     }
     // Admission injects the token volume and its mounts.
-    let is_token = |name: &str| name.starts_with("kube-api-access-");
-    let volumes = object
-        .pointer_mut("/spec/volumes")
-        .and_then(Value::as_array_mut);
-    if let Some(volumes) = volumes {
-        volumes.retain(|volume| !is_token(str_at(volume, "/name")));
-    }
+    let remove_token = |list: Option<&mut Value>| {
+        if let Some(Value::Array(entries)) = list {
+            entries.retain(|entry| !str_at(entry, "/name").starts_with("kube-api-access-"));
+        }
+    };
+    remove_token(object.pointer_mut("/spec/volumes"));
     for containers in ["/spec/containers", "/spec/initContainers"] {
         let containers = object.pointer_mut(containers).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
-            let mounts = container
-                .get_mut("volumeMounts")
-                .and_then(Value::as_array_mut);
-            if let Some(mounts) = mounts {
-                mounts.retain(|mount| !is_token(str_at(mount, "/name")));
-            }
+            remove_token(container.get_mut("volumeMounts"));
         }
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! Two volumes on the same disk would let two pods write to one filesystem and corrupt it.
 
-use super::json_fields::str_at;
+use super::json_fields::{array_items, str_at};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The fields that identify a disk, by volume type.
 const DISK_ID_FIELDS: [(&str, &[&str]); 17] = [
@@ -73,17 +73,11 @@ fn disk_identity(volume: &Value) -> Option<(&str, Vec<String>)> {
 
 /// Returns the nodes, zones and other values in a volume's node affinity.
 fn affinity_values(volume: &Value) -> BTreeSet<&str> {
-    let terms = volume
-        .pointer("/spec/nodeAffinity/required/nodeSelectorTerms")
-        .and_then(Value::as_array);
-    let expressions = terms.into_iter().flatten().filter_map(|term| {
-        let expressions = term.get("matchExpressions")?;
-        expressions.as_array()
-    });
-    let values = expressions
-        .flatten()
-        .filter_map(|expression| expression.get("values").and_then(Value::as_array));
-    values.flatten().filter_map(Value::as_str).collect()
+    array_items(volume, "/spec/nodeAffinity/required/nodeSelectorTerms")
+        .flat_map(|term| array_items(term, "/matchExpressions"))
+        .flat_map(|expression| array_items(expression, "/values"))
+        .filter_map(Value::as_str)
+        .collect()
 }
 
 /// Returns whether two volumes share a disk. The same path on different nodes does not count.
@@ -105,14 +99,16 @@ pub(super) fn is_same_disk(volume: &Value, other: &Value) -> bool {
 pub(super) fn find_conflicting_volume<'v>(
     volume: &Value,
     mut live: impl Iterator<Item = &'v Value>,
-    past: &dyn Fn(&str) -> Option<&'v Value>,
+    past: &BTreeMap<&str, &Value>,
 ) -> Option<&'v str> {
     let own = str_at(volume, "/metadata/name");
     let conflict = live.find(|other| {
         let name = str_at(other, "/metadata/name");
         name != own
             && is_same_disk(volume, other)
-            && !past(name).is_some_and(|other| is_same_disk(volume, other))
+            && !past
+                .get(name)
+                .is_some_and(|other| is_same_disk(volume, other))
     });
     conflict.map(|other| str_at(other, "/metadata/name"))
 }

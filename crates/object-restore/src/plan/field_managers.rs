@@ -1,5 +1,6 @@
 //! Uses `managedFields` to tell whether a user's tool or a controller last wrote each field.
 
+use super::json_fields::{array_items, str_at};
 use serde_json::{Map, Value};
 
 /// Field managers that act on behalf of users. A trailing `*` matches any suffix. All other
@@ -68,8 +69,7 @@ pub(super) fn controllers_under<'o>(
     object: &'o Value,
     pointer: &'o str,
 ) -> impl Iterator<Item = &'o str> {
-    let entries = object.pointer("/metadata/managedFields");
-    let entries = entries.and_then(Value::as_array).into_iter().flatten();
+    let entries = array_items(object, "/metadata/managedFields");
     let names = entries.filter_map(move |entry| {
         entry.pointer("/fieldsV1")?.pointer(pointer)?;
         entry.get("manager")?.as_str()
@@ -108,8 +108,7 @@ pub(super) struct FieldManagers<'o>(Vec<ManagerEntry<'o>>);
 impl<'o> FieldManagers<'o> {
     pub(super) fn from_managed_fields(managed_fields: &'o [Value]) -> Self {
         let writers = managed_fields.iter().filter_map(|entry| {
-            let name = entry.get("manager").and_then(Value::as_str);
-            let name = name.unwrap_or_default();
+            let name = str_at(entry, "/manager");
             Some(ManagerEntry {
                 name,
                 is_user: is_user_tool(name),

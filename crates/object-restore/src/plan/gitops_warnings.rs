@@ -2,7 +2,7 @@
 //! syncing.
 
 use super::item::{ObjectAction, PlanItem};
-use super::json_fields::str_at;
+use super::json_fields::{array_items, str_at};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use text::shell::{ShellCommand, quote};
@@ -22,12 +22,16 @@ enum GitOpsOwner {
     /// `namespace` is empty if the object does not record it.
     Argo { namespace: String, name: String },
     Flux {
-        resource: &'static str,
+        /// Qualified with its API group.
+        resource: String,
         kind: &'static str,
         namespace: String,
         name: String,
     },
 }
+
+const GENERAL_ADVICE: &str =
+    "Pause syncing before you restore, and update the source repository to match";
 
 const FLUX_KINDS: [(&str, &str, &str); 2] = [
     (
@@ -58,7 +62,7 @@ fn find_gitops_owner(object: &Value, applications: &[Value]) -> Option<GitOpsOwn
         if let Some(name) = value("labels", &format!("{group}/name")) {
             let namespace = value("labels", &format!("{group}/namespace"));
             return Some(GitOpsOwner::Flux {
-                resource,
+                resource: format!("{resource}.{group}"),
                 kind,
                 namespace: namespace.unwrap_or_default().into(),
                 name: name.into(),
@@ -100,13 +104,11 @@ impl GitOpsOwner {
                 name,
                 ..
             } if !name.is_empty() && !namespace.is_empty() => {
-                let group = FLUX_KINDS.iter().find(|(_, known, _)| known == resource);
-                let group = group.map_or("", |(group, ..)| group);
                 // Flux reverts other managers' changes to an object that is itself in Git (Flux
                 // FAQ: "Why are kubectl edits rolled back by Flux?").
                 let suspend = |suspended: bool| {
                     ShellCommand::new("kubectl patch")
-                        .arg(format!("{resource}.{group}"))
+                        .arg(resource)
                         .arg(name)
                         .option("-n", namespace)
                         .flag("--field-manager=flux-client-side-apply --type=merge")
@@ -114,9 +116,7 @@ impl GitOpsOwner {
                 };
                 pause_advice(&suspend(true), &suspend(false))
             }
-            GitOpsOwner::Flux { .. } => {
-                "Pause syncing before you restore, and update the source repository to match".into()
-            }
+            GitOpsOwner::Flux { .. } => GENERAL_ADVICE.into(),
         }
     }
 }
@@ -137,8 +137,7 @@ fn argo_advice(namespace: &str, name: &str, applications: &[Value]) -> String {
             && (namespace.is_empty() || app_namespace == namespace)
     });
     let Some(application) = application else {
-        return "Pause syncing before you restore, and update the source repository to match"
-            .into();
+        return GENERAL_ADVICE.into();
     };
     let automated = application.pointer("/spec/syncPolicy/automated");
     let Some(automated) = automated.and_then(Value::as_object) else {
@@ -146,10 +145,8 @@ fn argo_advice(namespace: &str, name: &str, applications: &[Value]) -> String {
             update the source repository first"
             .into();
     };
-    let references = application.pointer("/metadata/ownerReferences");
-    let references = references.and_then(Value::as_array).into_iter().flatten();
-    let mut sets = references.filter(|reference| str_at(reference, "/kind") == "ApplicationSet");
-    if let Some(set) = sets.next() {
+    let mut owners = array_items(application, "/metadata/ownerReferences");
+    if let Some(set) = owners.find(|owner| str_at(owner, "/kind") == "ApplicationSet") {
         return format!(
             "Before you restore, pause syncing in ApplicationSet {}; pausing only the \
              application has no effect",

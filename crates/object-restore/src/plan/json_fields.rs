@@ -1,6 +1,9 @@
 //! Reads and edits the fields of objects in JSON form.
 
 use serde_json::{Map, Value};
+use std::slice::Iter;
+
+pub(super) const NON_CONTENT_FIELDS: [&str; 4] = ["apiVersion", "kind", "metadata", "status"];
 
 /// Returns the string at a JSON pointer, or `""` if there is none.
 #[must_use]
@@ -9,22 +12,38 @@ pub fn str_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
     value.and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Returns the items of the array at a JSON pointer, if there is one.
-pub(crate) fn array_items<'v>(object: &'v Value, pointer: &str) -> std::slice::Iter<'v, Value> {
+/// Returns the array at a JSON pointer, or an empty one if there is none.
+pub(crate) fn array_at<'v>(object: &'v Value, pointer: &str) -> &'v [Value] {
     let items = object.pointer(pointer).and_then(Value::as_array);
-    items.map(|items| items.iter()).unwrap_or_default()
+    items.map_or(&[], Vec::as_slice)
 }
 
-/// Removes `field` from the map at the JSON pointer `parent`.
-pub(super) fn remove_field(object: &mut Value, parent: &str, field: &str) {
-    if let Some(parent) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
-        parent.remove(field);
+pub(crate) fn array_items<'v>(object: &'v Value, pointer: &str) -> Iter<'v, Value> {
+    array_at(object, pointer).iter()
+}
+
+pub(super) fn annotation<'v>(object: &'v Value, name: &str) -> Option<&'v Value> {
+    object.pointer("/metadata/annotations")?.get(name)
+}
+
+pub(crate) fn is_being_deleted(object: &Value) -> bool {
+    object.pointer("/metadata/deletionTimestamp").is_some()
+}
+
+/// Sets `field` in the map at the JSON pointer `parent`, if there is such a map.
+pub(crate) fn set_field(object: &mut Value, parent: &str, field: &str, value: Value) {
+    if let Some(Value::Object(parent)) = object.pointer_mut(parent) {
+        parent.insert(field.into(), value);
     }
 }
 
+/// Removes `field` from the map at the JSON pointer `parent`, and returns its value.
+pub(super) fn remove_field(object: &mut Value, parent: &str, field: &str) -> Option<Value> {
+    object.pointer_mut(parent)?.as_object_mut()?.remove(field)
+}
+
 pub(crate) fn remove_annotations(object: &mut Value, names: &[&str]) {
-    let annotations = object.pointer_mut("/metadata/annotations");
-    if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
+    if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
         annotations.retain(|name, _| !names.contains(&name.as_str()));
     }
 }

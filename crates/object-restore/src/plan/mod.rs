@@ -37,7 +37,9 @@ pub use gitops_warnings::{GitOpsWarning, gitops_warnings};
 pub use item::{ObjectAction, PlanItem};
 pub use json_fields::str_at;
 #[cfg(feature = "kubernetes")]
-pub(crate) use json_fields::{array_items, remove_annotations};
+pub(crate) use json_fields::{
+    array_at, array_items, is_being_deleted, remove_annotations, set_field,
+};
 pub use object_id::ObjectId;
 pub use options::ObjectRestoreOptions;
 pub use overwrite_policy::OverwritePolicy;

@@ -2,6 +2,7 @@
 
 use super::json_fields::str_at;
 use serde_json::Value;
+use text::shell::ShellCommand;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectId {
@@ -34,6 +35,16 @@ impl ObjectId {
         }
     }
 
+    /// Starts a kubectl command that acts on this object.
+    pub(super) fn command(&self, program: &'static str) -> ShellCommand {
+        let command = ShellCommand::new(program).arg(self);
+        command.option("-n", &self.namespace)
+    }
+
+    pub(super) fn is_one_of(&self, kinds: &[(&str, &str)]) -> bool {
+        kinds.iter().any(|(group, kind)| self.is(group, kind))
+    }
+
     pub(super) fn for_volume(name: &str) -> Self {
         Self::core("PersistentVolume", "", name)
     }
@@ -63,14 +74,19 @@ impl ObjectId {
 impl std::fmt::Display for ObjectId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let dot = if self.group.is_empty() { "" } else { "." };
-        write!(
-            f,
-            "{}{dot}{}/{}",
-            self.kind.to_lowercase(),
-            self.group,
-            self.name
-        )
+        let kind = self.kind.to_lowercase();
+        write!(f, "{kind}{dot}{}/{}", self.group, self.name)
     }
+}
+
+/// Returns the objects of a kind in the core API group, each with its ID.
+pub(super) fn of_core_kind<'v>(
+    objects: impl IntoIterator<Item = &'v Value>,
+    kind: &str,
+) -> impl Iterator<Item = (ObjectId, &'v Value)> {
+    let objects = objects.into_iter();
+    let objects = objects.map(|object| (ObjectId::from_object(object), object));
+    objects.filter(move |(id, _)| id.is("", kind))
 }
 
 fn api_group(api_version: &str) -> &str {

@@ -3,7 +3,7 @@
 //! Controllers track progress in the status, which a recreated object lacks, so the task would run
 //! again. These objects are skipped whether or not the task had finished.
 
-use super::json_fields::str_at;
+use super::json_fields::{array_items, str_at};
 use super::object_id::ObjectId;
 use serde_json::Value;
 
@@ -93,17 +93,16 @@ const TERMINAL_PHASES: [&str; 6] = [
 /// `has_workload` is whether the object owns a long-running workload, in which case its status is
 /// ignored.
 pub(super) fn is_one_shot(object: &Value, id: &ObjectId, has_workload: bool) -> bool {
-    let is_one_of = |kinds: &[(&str, &str)]| kinds.iter().any(|(group, kind)| id.is(group, kind));
     if id.is("", "Pod") {
         return ["Never", "OnFailure"].contains(&str_at(object, "/spec/restartPolicy"));
     }
-    if is_one_of(&ONE_SHOT_KINDS) {
+    if id.is_one_of(&ONE_SHOT_KINDS) {
         return true;
     }
     let is_recurring = RECURRING_PREFIXES
         .iter()
         .any(|prefix| id.kind.starts_with(prefix));
-    if is_one_of(&LONG_LIVED_KINDS) || is_recurring || has_schedule(object) {
+    if id.is_one_of(&LONG_LIVED_KINDS) || is_recurring || has_schedule(object) {
         return false;
     }
     let has_suffix = ONE_SHOT_SUFFIXES
@@ -133,8 +132,7 @@ fn is_terminal_status(status: &Value) -> bool {
         values.any(|value| !value.is_null())
     };
     let is_terminal = |phase: &str| TERMINAL_PHASES.contains(&phase.to_ascii_lowercase().as_str());
-    let conditions = status.get("conditions").and_then(Value::as_array);
-    let mut conditions = conditions.into_iter().flatten();
+    let mut conditions = array_items(status, "/conditions");
     (has(&START_TIME_FIELDS) && has(&END_TIME_FIELDS))
         || ["/phase", "/state"]
             .iter()

@@ -1,6 +1,7 @@
 //! Decides which existing objects are reverted to their old content.
 
 use super::autoscalers::{is_unsafe_scale_down, keep_live_replicas, scale_target};
+use super::json_fields::{array_at, array_items, str_at};
 use super::object_id::ObjectId;
 use super::options::ObjectRestoreOptions;
 use super::revert_fields::{FieldRevertResult, MergeOptions, UnrevertedField, merge};
@@ -72,12 +73,10 @@ impl OverwritePolicy {
                 Some("managed by another object (use --overwrite=all to revert anyway)".into())
             };
         }
-        if live.get("type").and_then(Value::as_str) == Some(HELM_RELEASE) {
+        if str_at(live, "/type") == HELM_RELEASE {
             return Some("Helm release history (use helm rollback instead)".into());
         }
-        let fields = old.pointer("/metadata/managedFields");
-        let fields = fields.and_then(Value::as_array);
-        let merged = self.revert_object(old, fields.map_or(&[], Vec::as_slice), live);
+        let merged = self.revert_object(old, array_at(old, "/metadata/managedFields"), live);
         if merged.object == *live {
             let controllers: BTreeSet<_> = merged
                 .kept
@@ -106,10 +105,8 @@ impl OverwritePolicy {
 /// Returns the controlling owner. It must exist, or the garbage collector would have deleted the
 /// object.
 fn controlling_owner(object: &Value) -> Option<ObjectId> {
-    let references = object.pointer("/metadata/ownerReferences")?.as_array()?;
-    let mut references = references.iter();
-    let reference =
-        references.find(|reference| reference.get("controller") == Some(&Value::Bool(true)))?;
+    let mut references = array_items(object, "/metadata/ownerReferences");
+    let reference = references.find(|reference| reference["controller"] == true)?;
     let [owner, _] = ObjectId::from_object(object).owner_candidates(reference);
     Some(owner)
 }

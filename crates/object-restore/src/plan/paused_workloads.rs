@@ -2,8 +2,9 @@
 //! empty disk.
 
 use super::autoscalers;
+use super::item::{ObjectAction, PlanItem, autoscaling_paused_hint, new_plan_item};
 use super::json_fields::{merge_into, str_at};
-use super::object_id::ObjectId;
+use super::object_id::{ObjectId, of_core_kind};
 use super::options::ObjectRestoreOptions;
 use super::pvc_data_recovery::{VolumeInventory, VolumeOutcome, first_used_claim, used_claims};
 use serde_json::{Value, json};
@@ -53,12 +54,9 @@ impl UnavailableClaims {
         }
         let bound = volumes.past.values();
         for volume in bound.filter(|volume| str_at(volume, "/status/phase") == "Bound") {
-            let claim = ObjectId {
-                group: String::new(),
-                kind: "PersistentVolumeClaim".into(),
-                namespace: str_at(volume, "/spec/claimRef/namespace").into(),
-                name: str_at(volume, "/spec/claimRef/name").into(),
-            };
+            let namespace = str_at(volume, "/spec/claimRef/namespace");
+            let name = str_at(volume, "/spec/claimRef/name");
+            let claim = ObjectId::core("PersistentVolumeClaim", namespace, name);
             let name = (claim.namespace.clone(), claim.name.clone());
             match live.get(&claim) {
                 None if !outcomes.contains_key(&claim) => claims.absent.insert(name),
@@ -123,10 +121,7 @@ impl UnavailableClaims {
             ));
         }
         let claim = first_used_claim(object, id, &self.replaced)?;
-        let scale = ShellCommand::new("kubectl scale")
-            .arg(id)
-            .option("-n", &id.namespace)
-            .flag("--replicas=N");
+        let scale = id.command("kubectl scale").flag("--replicas=N");
         Some(format!(
             "cannot scale up because PVC {claim} is now bound to a different volume, which \
              may be empty. Check its data, then scale up manually: {scale}"
@@ -151,8 +146,8 @@ impl UnavailableClaims {
                 format!("the data for PVC {claim} has not been restored yet"),
                 "Follow the instructions for that PVC".into(),
             )
-        } else if let Some((reason, remedy)) = self.describe_absent_claims(object, id) {
-            (reason, remedy)
+        } else if let Some(absent) = self.describe_absent_claims(object, id) {
+            absent
         } else {
             return WorkloadStart::Now;
         };
@@ -167,12 +162,11 @@ impl UnavailableClaims {
     }
 }
 
-/// Returns the existing autoscalers of a workload, each with its ID, a stub object, the patch that
-/// pauses it, and the command that resumes it.
+/// Plans the patches that pause the existing autoscalers of a workload.
 pub(super) fn autoscalers_to_pause(
     workload: &ObjectId,
     live: &BTreeMap<ObjectId, Value>,
-) -> Vec<(ObjectId, Value, Value, String)> {
+) -> Vec<PlanItem> {
     let autoscalers = live
         .iter()
         .filter(|(id, scaler)| autoscalers::scale_target(scaler, id).as_ref() == Some(workload));
@@ -182,18 +176,16 @@ pub(super) fn autoscalers_to_pause(
             "apiVersion": scaler.get("apiVersion"), "kind": id.kind,
             "metadata": {"name": id.name, "namespace": id.namespace},
         });
-        Some((id.clone(), stub, patch, resume))
+        let mut item = new_plan_item(id.clone(), ObjectAction::Patch(patch), stub);
+        item.notes.push(autoscaling_paused_hint(&resume));
+        Some(item)
     });
     patches.collect()
 }
 
 /// Returns the claims that are bound to a different volume than at the restore point.
 pub(super) fn rebound_claims(past: &[Value], live: &BTreeMap<ObjectId, Value>) -> ClaimSet {
-    let claims = past
-        .iter()
-        .map(|object| (ObjectId::from_object(object), object));
-    let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));
-    let rebound = claims.filter(|(id, claim)| {
+    let rebound = of_core_kind(past, "PersistentVolumeClaim").filter(|(id, claim)| {
         let volume = |claim| str_at(claim, "/spec/volumeName");
         let old_volume = volume(claim);
         !old_volume.is_empty()
@@ -214,16 +206,15 @@ enum WorkloadStop {
 
 /// Scales a workload to zero or suspends it.
 fn stop_workload(object: &mut Value, id: &ObjectId) -> WorkloadStop {
-    let kubectl = |program| {
-        ShellCommand::new(program)
-            .arg(id)
-            .option("-n", &id.namespace)
-    };
     let is_scaled_job = id.is("keda.sh", "ScaledJob");
     if is_scaled_job && let Some(metadata) = object.get_mut("metadata") {
         let name = "autoscaling.keda.sh/paused";
         merge_into(metadata, &json!({"annotations": {name: "true"}}));
-        return WorkloadStop::Stopped(kubectl("kubectl annotate").arg(format!("{name}-")).into());
+        return WorkloadStop::Stopped(
+            id.command("kubectl annotate")
+                .arg(format!("{name}-"))
+                .into(),
+        );
     }
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
         return WorkloadStop::Unsupported;
@@ -233,7 +224,7 @@ fn stop_workload(object: &mut Value, id: &ObjectId) -> WorkloadStop {
             return WorkloadStop::AlreadyStopped;
         }
         let patch = json!({"spec": {"suspend": false}});
-        return WorkloadStop::Stopped(kubectl("kubectl patch").option("-p", patch).into());
+        return WorkloadStop::Stopped(id.command("kubectl patch").option("-p", patch).into());
     }
     let is_scalable = [
         "Deployment",
@@ -250,7 +241,7 @@ fn stop_workload(object: &mut Value, id: &ObjectId) -> WorkloadStop {
     match replicas.and_then(|number| number.as_i64()).unwrap_or(1) {
         0 => WorkloadStop::AlreadyStopped,
         replicas => WorkloadStop::Stopped(
-            kubectl("kubectl scale")
+            id.command("kubectl scale")
                 .option("--replicas=", replicas)
                 .into(),
         ),

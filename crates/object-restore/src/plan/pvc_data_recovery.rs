@@ -3,8 +3,10 @@
 use super::creation_edits::strip_metadata;
 use super::disk_identity;
 use super::item::{ObjectAction, PlanItem, new_plan_item};
-use super::json_fields::{remove_annotations, remove_field, str_at};
-use super::object_id::ObjectId;
+use super::json_fields::{
+    annotation, array_items, is_being_deleted, remove_annotations, remove_field, set_field, str_at,
+};
+use super::object_id::{ObjectId, of_core_kind};
 use super::options::ObjectRestoreOptions;
 use super::pod_dependencies::pod_spec;
 use serde_json::{Value, json};
@@ -44,25 +46,24 @@ pub(super) enum VolumeOutcome {
     },
 }
 
+pub(super) fn retain_patch() -> Value {
+    json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
+}
+
 fn retain_command(name: &str) -> ShellCommand {
-    let patch = serde_json::json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     ShellCommand::new("kubectl patch pv")
         .arg(name)
-        .option("-p", patch)
+        .option("-p", retain_patch())
 }
 
-pub(super) fn has_retain_policy(volume: &Value) -> bool {
+fn has_retain_policy(volume: &Value) -> bool {
     str_at(volume, "/spec/persistentVolumeReclaimPolicy") == "Retain"
-}
-
-pub(super) fn is_being_deleted(object: &Value) -> bool {
-    object.pointer("/metadata/deletionTimestamp").is_some()
 }
 
 /// The PersistentVolumes that exist now and those at the restore point, by name.
 #[derive(Debug, Default)]
 pub(super) struct VolumeInventory<'v> {
-    pub(super) live: BTreeMap<&'v str, &'v Value>,
+    live: BTreeMap<&'v str, &'v Value>,
     pub(super) past: BTreeMap<&'v str, &'v Value>,
 }
 
@@ -155,10 +156,8 @@ impl<'v> VolumeInventory<'v> {
 
     /// Returns a warning if a claim was recreated and its original data is lost.
     pub(super) fn data_loss_warning(&self, claim: &Value, live_claim: &Value) -> Option<String> {
-        let (name, new_name) = (
-            str_at(claim, "/spec/volumeName"),
-            str_at(live_claim, "/spec/volumeName"),
-        );
+        let name = str_at(claim, "/spec/volumeName");
+        let new_name = str_at(live_claim, "/spec/volumeName");
         if name.is_empty() || name == new_name {
             return None;
         }
@@ -185,12 +184,8 @@ impl<'v> VolumeInventory<'v> {
 
     /// Blocks the restore if another volume uses the disk: two pods must not share a filesystem.
     fn check_disk_conflict(&self, name: &str, volume: &Value) -> Option<VolumeOutcome> {
-        let past_volume = |name: &str| self.past.get(name).copied();
-        let holder = disk_identity::find_conflicting_volume(
-            volume,
-            self.live.values().copied(),
-            &past_volume,
-        )?;
+        let live = self.live.values().copied();
+        let holder = disk_identity::find_conflicting_volume(volume, live, &self.past)?;
         Some(VolumeOutcome::Blocked {
             reason: format!(
                 "volume {name} has been replaced by volume {holder}, which uses the same disk. \
@@ -203,7 +198,7 @@ impl<'v> VolumeInventory<'v> {
     }
 
     /// Handles a deleted PersistentVolume, whose disk may still exist.
-    pub(super) fn outcome_for_deleted_volume(&self, name: &str) -> VolumeOutcome {
+    fn outcome_for_deleted_volume(&self, name: &str) -> VolumeOutcome {
         let Some(volume) = self.past.get(name) else {
             return VolumeOutcome::Blocked {
                 reason: format!(
@@ -298,18 +293,12 @@ pub fn possibly_retained_volumes(
     past: &[Value],
     live: &BTreeMap<ObjectId, Value>,
 ) -> BTreeSet<String> {
-    let of_kind = |kind: &'static str| {
-        let objects = past
-            .iter()
-            .map(|object| (ObjectId::from_object(object), object));
-        objects.filter(move |(id, _)| id.is("", kind))
-    };
-    let kept: BTreeSet<_> = of_kind("PersistentVolume")
+    let kept: BTreeSet<_> = of_core_kind(past, "PersistentVolume")
         .filter(|(_, volume)| has_retain_policy(volume))
         .map(|(id, _)| id.name)
         .collect();
     let exists = |name: &str| live.contains_key(&ObjectId::for_volume(name));
-    of_kind("PersistentVolumeClaim")
+    of_core_kind(past, "PersistentVolumeClaim")
         .map(|(_, claim)| str_at(claim, "/spec/volumeName"))
         .filter(|name| !name.is_empty() && !kept.contains(*name) && !exists(name))
         .map(str::to_string)
@@ -328,19 +317,15 @@ pub(super) fn prepare_claim(claim: &mut Value, volume: &VolumeOutcome) {
 /// be `Lost`.
 pub(super) fn keep_binding(claim: &mut Value, live_claim: &Value) {
     remove_annotations(claim, &BINDING_ANNOTATIONS);
-    if let (Some(claim), Some(spec)) = (claim.as_object_mut(), live_claim.get("spec")) {
-        claim.insert("spec".into(), spec.clone());
+    if let Some(spec) = live_claim.get("spec") {
+        set_field(claim, "", "spec", spec.clone());
     }
     for name in BINDING_ANNOTATIONS {
-        let annotations = live_claim.pointer("/metadata/annotations");
-        let Some(value) = annotations.and_then(|all| all.get(name)) else {
-            continue;
-        };
-        if let Some(metadata) = claim.get_mut("metadata").and_then(Value::as_object_mut) {
-            let annotations_map = metadata.entry("annotations").or_insert_with(|| json!({}));
-            if let Some(annotations_map) = annotations_map.as_object_mut() {
-                annotations_map.insert(name.into(), value.clone());
-            }
+        if let Some(value) = annotation(live_claim, name)
+            && let Some(Value::Object(metadata)) = claim.get_mut("metadata")
+        {
+            let annotations = metadata.entry("annotations").or_insert_with(|| json!({}));
+            set_field(annotations, "", name, value.clone());
         }
     }
 }
@@ -365,15 +350,13 @@ pub(super) fn used_claims<'c>(
     id: &ObjectId,
     claims: &'c BTreeSet<(String, String)>,
 ) -> Vec<&'c str> {
-    let volumes = pod_spec(workload).and_then(|pod| pod.get("volumes"));
-    let volumes = volumes.and_then(Value::as_array).into_iter().flatten();
-    let named: Vec<_> = volumes
+    let named: Vec<_> = pod_spec(workload)
+        .into_iter()
+        .flat_map(|pod| array_items(pod, "/volumes"))
         .map(|volume| str_at(volume, "/persistentVolumeClaim/claimName"))
         .collect();
-    let templates = workload.pointer("/spec/volumeClaimTemplates");
-    let templates = templates.and_then(Value::as_array).into_iter().flatten();
     // A StatefulSet names its claims TEMPLATE-NAME-ORDINAL.
-    let templates: Vec<_> = templates
+    let templates: Vec<_> = array_items(workload, "/spec/volumeClaimTemplates")
         .filter(|_| id.kind == "StatefulSet")
         .map(|template| format!("{}-{}-", str_at(template, "/metadata/name"), id.name))
         .collect();
@@ -414,8 +397,7 @@ pub(super) fn plan_named_volumes(
                      to preserve the data"
                         .into(),
                 );
-                let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-                (ObjectAction::Patch(patch), Value::Null)
+                (ObjectAction::Patch(retain_patch()), Value::Null)
             }
             Some(_) => leave_out("already present".into()),
             None => match volumes.outcome_for_deleted_volume(name) {

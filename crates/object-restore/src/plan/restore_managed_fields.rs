@@ -1,6 +1,7 @@
 //! Returns field ownership to the tools that use server-side apply. Otherwise their next apply
 //! would conflict with etcd-lifeboat and fail.
 
+use super::json_fields::array_items;
 use serde_json::{Map, Value, json};
 
 type FieldSet = Map<String, Value>;
@@ -69,6 +70,12 @@ fn extend_fields(to: &mut FieldSet, more: &FieldSet) {
     }
 }
 
+fn is_same_manager(left: &Value, right: &Value) -> bool {
+    ["manager", "operation", "subresource", "apiVersion"]
+        .iter()
+        .all(|part| left.get(part) == right.get(part))
+}
+
 /// Returns new `managedFields` for an object that `writer` has just reverted, in which the managers
 /// that had applied a field own it again. Returns `None` if there are none.
 #[must_use]
@@ -78,11 +85,6 @@ pub fn reassign_applied_fields(
     writer: &str,
 ) -> Option<Vec<Value>> {
     let fields_of = |entry: &Value| entry.get("fieldsV1").and_then(Value::as_object).cloned();
-    let is_same = |left: &Value, right: &Value| {
-        ["manager", "operation", "subresource", "apiVersion"]
-            .iter()
-            .all(|part| left.get(part) == right.get(part))
-    };
     let mut entries = current.to_vec();
     let existing = entries.iter().position(|entry| {
         entry["manager"] == writer
@@ -100,7 +102,10 @@ pub fn reassign_applied_fields(
         rest = subtract_fields(&rest, &returned);
         let mut owner = applier.clone();
         let mut fields = returned;
-        if let Some(at) = entries.iter().position(|entry| is_same(entry, applier)) {
+        if let Some(at) = entries
+            .iter()
+            .position(|entry| is_same_manager(entry, applier))
+        {
             owner = entries.remove(at);
             let mut existing = fields_of(&owner)?;
             extend_fields(&mut existing, &fields);
@@ -129,29 +134,19 @@ pub fn reassign_applied_fields(
 /// since, except `own_manager`, which restored it.
 #[must_use]
 pub fn merge_old_managers(old: &[Value], live: &Value, own_manager: &str) -> Vec<Value> {
-    let fields = live.pointer("/metadata/managedFields");
-    let fields = fields.and_then(Value::as_array).into_iter().flatten();
-    let mut entries: Vec<_> = fields
+    let mut entries: Vec<_> = array_items(live, "/metadata/managedFields")
         .filter(|entry| entry["manager"] != own_manager)
         .cloned()
         .collect();
-    let same = |existing: &Value, other: &Value| {
-        ["manager", "operation", "subresource", "apiVersion"]
-            .iter()
-            .all(|part| existing.get(part) == other.get(part))
-    };
     for entry in old {
-        match entries.iter_mut().find(|existing| same(existing, entry)) {
-            None => entries.push(entry.clone()),
-            Some(existing) => {
-                let old = entry.get("fieldsV1").and_then(Value::as_object);
-                if let (Some(fields), Some(old)) = (
-                    existing.get_mut("fieldsV1").and_then(Value::as_object_mut),
-                    old,
-                ) {
-                    extend_fields(fields, old);
-                }
-            }
+        let Some(existing) = entries.iter_mut().find(|own| is_same_manager(own, entry)) else {
+            entries.push(entry.clone());
+            continue;
+        };
+        if let Some(Value::Object(fields)) = existing.get_mut("fieldsV1")
+            && let Some(Value::Object(old)) = entry.get("fieldsV1")
+        {
+            extend_fields(fields, old);
         }
     }
     entries

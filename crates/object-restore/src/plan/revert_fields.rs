@@ -4,7 +4,7 @@
 //! reflect the current state of the cluster.
 
 use super::field_managers::{FieldManagers, FieldOwner, ListKeys};
-use super::json_fields::{set_or_remove, str_at};
+use super::json_fields::{NON_CONTENT_FIELDS, array_at, set_or_remove, str_at};
 use super::object_id::ObjectId;
 use kubernetes_objects::field_diff::join_field_path;
 use serde_json::{Map, Value};
@@ -41,11 +41,9 @@ pub(super) fn merge(
     live: &Value,
     options: MergeOptions,
 ) -> FieldRevertResult {
-    let live_fields = live.pointer("/metadata/managedFields");
-    let live_fields = live_fields.and_then(Value::as_array);
     let managers = PathManagers {
         old: FieldManagers::from_managed_fields(old_fields),
-        live: FieldManagers::from_managed_fields(live_fields.map_or(&[], Vec::as_slice)),
+        live: FieldManagers::from_managed_fields(array_at(live, "/metadata/managedFields")),
     };
     let mut merge = FieldMerger {
         id: ObjectId::from_object(live),
@@ -65,8 +63,7 @@ pub(super) fn merge(
         }
     }
     // Other metadata is specific to the live object, and the status describes the present.
-    let is_content =
-        |name: &&String| !["apiVersion", "kind", "metadata", "status"].contains(&name.as_str());
+    let is_content = |name: &&String| !NON_CONTENT_FIELDS.contains(&name.as_str());
     for name in union_of_keys(old.as_object(), live.as_object()).filter(is_content) {
         let value = merge.merge_value(name, old.get(name), live.get(name), &managers.field(name));
         if let Some(object) = object.as_object_mut() {
@@ -122,6 +119,7 @@ enum FieldChoice {
 
 struct FieldMerger {
     id: ObjectId,
+    /// The object is a ServiceAccount token Secret.
     is_token: bool,
     /// The live object has no `managedFields`.
     is_untracked: bool,
@@ -165,10 +163,8 @@ impl FieldMerger {
             self.keep(path, live, "an autoscaler");
             return FieldChoice::Decided(live.cloned());
         }
-        match forced_side(path, &self.id, live.is_some(), self.is_token) {
-            Some(MergeSide::Old) => return FieldChoice::Decided(old.cloned()),
-            Some(MergeSide::Live) => return FieldChoice::Decided(live.cloned()),
-            None => {}
+        if let Some(value) = self.forced_value(path, old, live) {
+            return FieldChoice::Decided(value.cloned());
         }
         let had_value = old.is_some();
         let is_map = is_map(path);
@@ -205,6 +201,51 @@ impl FieldMerger {
             );
         }
         self.merge_leaf(path, old, live, managers)
+    }
+
+    /// Returns the old or the live value if that side always wins for `path`, whoever manages it.
+    fn forced_value<V>(&self, path: &str, old: Option<V>, live: Option<V>) -> Option<Option<V>> {
+        let is = |group: &str, kind: &str| self.id.is(group, kind);
+        // A Deployment numbers its rollouts with this annotation.
+        if path == "metadata.annotations[deployment.kubernetes.io/revision]" {
+            return Some(live);
+        }
+        // Reverting a restart annotation would only restart the pods.
+        let is_restart = path.ends_with("annotations[kubectl.kubernetes.io/restartedAt]")
+            || path.ends_with("annotations[cattle.io/timestamp]");
+        if is_restart && path.contains("template") {
+            return Some(live);
+        }
+        // Each pod has its own token volume.
+        let is_account = path.starts_with("spec.volumes[kube-api-access-")
+            || path.contains(".volumeMounts[/var/run/secrets/kubernetes.io/serviceaccount]");
+        if is_account && is("", "Pod") {
+            return Some(live);
+        }
+        let is_binding = path.starts_with("metadata.annotations[pv.kubernetes.io/")
+            || path.starts_with("metadata.annotations[volume.kubernetes.io/")
+            || path.starts_with("metadata.annotations[volume.beta.kubernetes.io/");
+        let is_live = match path {
+            // A claim becomes `Lost` if it names the volume of a deleted predecessor.
+            "spec.volumeName" => is("", "PersistentVolumeClaim"),
+            "spec.claimRef" => is("", "PersistentVolume"),
+            "spec.finalizers" => is("", "Namespace"),
+            "spec.clusterIP" | "spec.clusterIPs" | "spec.healthCheckNodePort" => {
+                is("", "Service") && live.is_some()
+            }
+            // Reverting this would rerun a finished sync.
+            "operation" => is("argoproj.io", "Application"),
+            "data" | "metadata.annotations[kubernetes.io/service-account.uid]" => self.is_token,
+            _ => is_binding && (is("", "PersistentVolumeClaim") || is("", "PersistentVolume")),
+        };
+        if is_live {
+            return Some(live);
+        }
+        // The API server allocated these, but firewalls and load balancers may refer to them.
+        let is_address = path == "spec.clusterIP"
+            || path == "spec.clusterIPs"
+            || path.starts_with("spec.ports[") && path.ends_with("].nodePort");
+        (is("", "Service") && is_address).then_some(old)
     }
 
     fn merge_map(
@@ -334,59 +375,6 @@ fn key_entries(list: Vec<Value>, entries: &ListKeys) -> Option<Vec<(String, Valu
         let named = list.into_iter().map(|entry| (name_of(&entry), entry));
         named.collect()
     })
-}
-
-enum MergeSide {
-    Old,
-    Live,
-}
-
-/// Returns the side that always wins for `path`, regardless of its manager, if any.
-///
-/// `is_present` is whether the live object has the field, and `is_token` whether the object is a
-/// ServiceAccount token Secret.
-fn forced_side(path: &str, id: &ObjectId, is_present: bool, is_token: bool) -> Option<MergeSide> {
-    let is = |group: &str, kind: &str| id.is(group, kind);
-    // A Deployment numbers its rollouts with this annotation.
-    if path == "metadata.annotations[deployment.kubernetes.io/revision]" {
-        return Some(MergeSide::Live);
-    }
-    // Reverting a restart annotation would only restart the pods.
-    let is_restart = path.ends_with("annotations[kubectl.kubernetes.io/restartedAt]")
-        || path.ends_with("annotations[cattle.io/timestamp]");
-    if is_restart && path.contains("template") {
-        return Some(MergeSide::Live);
-    }
-    // Each pod has its own token volume.
-    let is_account = path.starts_with("spec.volumes[kube-api-access-")
-        || path.contains(".volumeMounts[/var/run/secrets/kubernetes.io/serviceaccount]");
-    if is_account && is("", "Pod") {
-        return Some(MergeSide::Live);
-    }
-    let is_binding = path.starts_with("metadata.annotations[pv.kubernetes.io/")
-        || path.starts_with("metadata.annotations[volume.kubernetes.io/")
-        || path.starts_with("metadata.annotations[volume.beta.kubernetes.io/");
-    let is_live = match path {
-        // A claim becomes `Lost` if it names the volume of a deleted predecessor.
-        "spec.volumeName" => is("", "PersistentVolumeClaim"),
-        "spec.claimRef" => is("", "PersistentVolume"),
-        "spec.finalizers" => is("", "Namespace"),
-        "spec.clusterIP" | "spec.clusterIPs" | "spec.healthCheckNodePort" => {
-            is("", "Service") && is_present
-        }
-        // Reverting this would rerun a finished sync.
-        "operation" => is("argoproj.io", "Application"),
-        "data" | "metadata.annotations[kubernetes.io/service-account.uid]" => is_token,
-        _ => is_binding && (is("", "PersistentVolumeClaim") || is("", "PersistentVolume")),
-    };
-    if is_live {
-        return Some(MergeSide::Live);
-    }
-    // The API server allocated these, but firewalls and load balancers may refer to them.
-    let is_address = path == "spec.clusterIP"
-        || path == "spec.clusterIPs"
-        || path.starts_with("spec.ports[") && path.ends_with("].nodePort");
-    (is("", "Service") && is_address).then_some(MergeSide::Old)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Handles cluster IPs and node ports that have been allocated to another Service.
 
-use super::json_fields::{remove_field, str_at};
+use super::json_fields::{array_items, remove_field, set_field, str_at};
 use serde_json::Value;
 
 /// Returns the Service without the allocation that the API server rejected, and a note for the
@@ -46,23 +46,14 @@ pub fn drop_conflicting_allocation(
         let Some(pointer) = number.map(|number| format!("/spec/ports/{number}")) else {
             continue;
         };
-        let Some(taken) = adjusted
-            .pointer_mut(&pointer)
-            .and_then(Value::as_object_mut)
-            .and_then(|port| port.remove("nodePort"))
-        else {
+        let Some(taken) = remove_field(&mut adjusted, &pointer, "nodePort") else {
             continue;
         };
         let current = live.and_then(|live| node_port(live, adjusted.pointer(&pointer)?));
         let outcome = match current.filter(|current| *current != taken) {
             Some(current) => {
                 let note = format!("keeping the current port ({current})");
-                if let Some(port) = adjusted
-                    .pointer_mut(&pointer)
-                    .and_then(Value::as_object_mut)
-                {
-                    port.insert("nodePort".into(), current);
-                }
+                set_field(&mut adjusted, &pointer, "nodePort", current);
                 note
             }
             None => "a new port will be allocated".into(),
@@ -76,7 +67,7 @@ pub fn drop_conflicting_allocation(
 }
 
 fn node_port(service: &Value, port: &Value) -> Option<Value> {
-    let mut ports = service.pointer("/spec/ports")?.as_array()?.iter();
+    let mut ports = array_items(service, "/spec/ports");
     let is_same = |current: &&Value| {
         ["port", "protocol"]
             .iter()

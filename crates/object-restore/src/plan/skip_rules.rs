@@ -1,8 +1,10 @@
 //! Decides which objects to skip because controllers recreate them or restoring them is unsafe.
 
-use super::object_id::ObjectId;
+use super::json_fields::{annotation, array_items};
+use super::object_id::{ObjectId, of_core_kind};
 use super::options::ObjectRestoreOptions;
 use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Kinds that describe current state or belong to a kubelet.
 const TRANSIENT_KINDS: [(&str, &str); 10] = [
@@ -16,6 +18,21 @@ const TRANSIENT_KINDS: [(&str, &str); 10] = [
     ("storage.k8s.io", "VolumeAttachment"),
     ("", "RangeAllocation"),
     ("certificates.k8s.io", "CertificateSigningRequest"),
+];
+
+/// Kinds that controllers recreate on demand. Other owned objects, such as an operator's Secret,
+/// can hold state.
+const RECREATED_KINDS: [(&str, &str); 10] = [
+    ("", "Pod"),
+    ("batch", "Job"),
+    ("", "ReplicationController"),
+    ("discovery.k8s.io", "EndpointSlice"),
+    ("policy", "PodDisruptionBudget"),
+    ("autoscaling", "HorizontalPodAutoscaler"),
+    ("cert-manager.io", "CertificateRequest"),
+    ("acme.cert-manager.io", "Order"),
+    ("acme.cert-manager.io", "Challenge"),
+    ("tekton.dev", "TaskRun"),
 ];
 
 /// Groups whose objects represent machines, clusters or other billable resources, which a
@@ -33,13 +50,25 @@ const INFRASTRUCTURE_GROUPS: [&str; 10] = [
     "metal3.io",
 ];
 
-#[derive(Clone, Copy)]
-pub(super) struct ObjectLookups<'o> {
-    /// Whether the Service with this name has a selector.
-    pub(super) has_service_selector: &'o dyn Fn(&ObjectId) -> bool,
-    /// Whether an object exists or is being restored.
-    pub(super) will_exist: &'o dyn Fn(&ObjectId) -> bool,
-    pub(super) is_live: &'o dyn Fn(&ObjectId) -> bool,
+/// The objects that exist or are being restored.
+pub(super) struct KnownObjects<'o> {
+    pub(super) past: BTreeSet<ObjectId>,
+    live: &'o BTreeMap<ObjectId, Value>,
+    /// The Endpoints of Services that have a selector.
+    managed_endpoints: BTreeSet<ObjectId>,
+}
+
+impl<'o> KnownObjects<'o> {
+    pub(super) fn new(past: &[Value], live: &'o BTreeMap<ObjectId, Value>) -> Self {
+        let managed_endpoints = of_core_kind(past.iter().chain(live.values()), "Service")
+            .filter(|(_, service)| service.pointer("/spec/selector").is_some())
+            .map(|(id, _)| ObjectId::core("Endpoints", &id.namespace, &id.name));
+        KnownObjects {
+            past: past.iter().map(ObjectId::from_object).collect(),
+            live,
+            managed_endpoints: managed_endpoints.collect(),
+        }
+    }
 }
 
 /// Returns why an object is not restored, or `None` if it is.
@@ -47,10 +76,9 @@ pub(super) fn reason_to_skip(
     object: &Value,
     id: &ObjectId,
     options: &ObjectRestoreOptions,
-    lookups: &ObjectLookups<'_>,
+    known: &KnownObjects<'_>,
 ) -> Option<&'static str> {
-    let is_one_of = |all: &[(&str, &str)]| all.iter().any(|(group, kind)| id.is(group, kind));
-    if is_one_of(&TRANSIENT_KINDS) {
+    if id.is_one_of(&TRANSIENT_KINDS) {
         return Some("transient cluster state");
     }
     let is_in = |group: &str| id.group == *group || id.group.ends_with(&format!(".{group}"));
@@ -60,11 +88,8 @@ pub(super) fn reason_to_skip(
              restore anyway)",
         );
     }
-    let annotation = |name: &str| {
-        let annotations = object.pointer("/metadata/annotations");
-        annotations.and_then(|all| all.get(name)).is_some()
-    };
-    if annotation("kubernetes.io/config.mirror") {
+    let has_annotation = |name: &str| annotation(object, name).is_some();
+    if has_annotation("kubernetes.io/config.mirror") {
         return Some("managed by the kubelet");
     }
     let manager = object
@@ -74,7 +99,7 @@ pub(super) fn reason_to_skip(
     if id.kind == "EndpointSlice" && manager.is_some_and(|by| by.ends_with("-controller.k8s.io")) {
         return Some("managed by a controller");
     }
-    if id.is("", "Endpoints") && (lookups.has_service_selector)(id) {
+    if known.managed_endpoints.contains(id) {
         return Some("managed by a controller");
     }
     let is_root_certificate =
@@ -83,60 +108,33 @@ pub(super) fn reason_to_skip(
         return Some("managed by a controller");
     }
     if id.is("", "Secret")
-        && (annotation("openshift.io/token-secret.name")
-            || annotation("service.beta.openshift.io/originating-service-name")
-            || annotation("service.alpha.openshift.io/originating-service-name"))
+        && (has_annotation("openshift.io/token-secret.name")
+            || has_annotation("service.beta.openshift.io/originating-service-name")
+            || has_annotation("service.alpha.openshift.io/originating-service-name"))
     {
         return Some("managed by a controller");
     }
+    let references = || array_items(object, "/metadata/ownerReferences");
     let has_controller = |predicate: &dyn Fn(&ObjectId) -> bool| {
-        let mut controllers = owner_references(object)
-            .filter(|reference| reference.get("controller") == Some(&Value::Bool(true)));
+        let mut controllers = references().filter(|reference| reference["controller"] == true);
         controllers.any(|reference| id.owner_candidates(reference).iter().any(predicate))
     };
     // A Deployment adopts its old ReplicaSets, which are its rollout history.
     let is_history = id.is("apps", "ReplicaSet") || id.is("apps", "ControllerRevision");
-    let is_recreated = is_recreated_by_controller(id) && !options.includes(id);
-    if has_controller(lookups.will_exist) && !is_history && is_recreated {
+    let is_recreated = id.is_one_of(&RECREATED_KINDS) && !options.includes(id);
+    let is_live = |id: &ObjectId| known.live.contains_key(id);
+    let will_exist = |id: &ObjectId| known.past.contains(id) || is_live(id);
+    if has_controller(&will_exist) && !is_history && is_recreated {
         return Some("managed by a controller");
     }
     // An owner that still exists has its own history and may select other pods.
-    if is_history && has_controller(lookups.is_live) && !(lookups.is_live)(id) {
+    if is_history && has_controller(&is_live) && !is_live(id) {
         return Some("managed by a controller");
     }
     // A pod creates the claim for its ephemeral volume and accepts no other.
-    let is_pod = |reference: &Value| {
-        id.owner_candidates(reference)
-            .iter()
-            .any(|owner| owner.is("", "Pod"))
-    };
-    let mut references = owner_references(object);
-    if id.is("", "PersistentVolumeClaim") && references.any(is_pod) {
+    let mut owners = references().flat_map(|reference| id.owner_candidates(reference));
+    if id.is("", "PersistentVolumeClaim") && owners.any(|owner| owner.is("", "Pod")) {
         return Some("ephemeral storage, recreated with the pod");
     }
     None
-}
-
-fn owner_references(object: &Value) -> impl Iterator<Item = &Value> {
-    let references = object.pointer("/metadata/ownerReferences");
-    references.and_then(Value::as_array).into_iter().flatten()
-}
-
-/// Returns whether controllers recreate this kind on demand. Other owned objects, such as an
-/// operator's Secret, can hold state.
-fn is_recreated_by_controller(id: &ObjectId) -> bool {
-    [
-        ("", "Pod"),
-        ("batch", "Job"),
-        ("", "ReplicationController"),
-        ("discovery.k8s.io", "EndpointSlice"),
-        ("policy", "PodDisruptionBudget"),
-        ("autoscaling", "HorizontalPodAutoscaler"),
-        ("cert-manager.io", "CertificateRequest"),
-        ("acme.cert-manager.io", "Order"),
-        ("acme.cert-manager.io", "Challenge"),
-        ("tekton.dev", "TaskRun"),
-    ]
-    .iter()
-    .any(|(group, kind)| id.is(group, kind))
 }

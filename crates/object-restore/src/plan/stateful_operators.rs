@@ -2,7 +2,7 @@
 //! data, such as CloudNativePG clusters.
 
 use super::field_managers::controllers_under;
-use super::json_fields::merge_into;
+use super::json_fields::{array_at, merge_into, remove_field};
 use super::object_id::ObjectId;
 use super::options::ObjectRestoreOptions;
 use super::pvc_data_recovery::first_used_claim;
@@ -52,11 +52,7 @@ pub(super) fn blocked_by_missing_data(
         claims_of.entry(resource.clone()).or_default().insert(claim);
     }
     for (resource, claims_of_resource) in claims_of {
-        let names = claims_of_resource
-            .iter()
-            .copied()
-            .collect::<Vec<_>>()
-            .join(", ");
+        let names = Vec::from_iter(claims_of_resource.iter().copied()).join(", ");
         let (claims, create) = match claims_of_resource.len() {
             1 => ("PVC", "the PVC with its original"),
             _ => ("PVCs", "the PVCs with their original"),
@@ -101,20 +97,11 @@ pub(super) fn pause_kafka(
         return None;
     }
     let cluster_id = status?.get("clusterId")?;
-    let is_paused = |object: &Value| {
-        let annotations = object.pointer("/metadata/annotations")?;
-        Some(annotations.get(PAUSED)? == "true")
-    };
-    if is_paused(object) != Some(true) {
-        merge_into(
-            object,
-            &json!({"metadata": {"annotations": {PAUSED: "true"}}}),
-        );
-    }
-    let resume = ShellCommand::new("kubectl annotate")
-        .arg(id)
-        .option("-n", &id.namespace)
-        .arg(format!("{PAUSED}-"));
+    merge_into(
+        object,
+        &json!({"metadata": {"annotations": {PAUSED: "true"}}}),
+    );
+    let resume = id.command("kubectl annotate").arg(format!("{PAUSED}-"));
     Some((
         json!({"clusterId": cluster_id}),
         format!(
@@ -159,21 +146,18 @@ fn infer_owner(
         .map(|(other, _)| other.clone())
 }
 
-fn transitive_owners<'o>(
-    id: &'o ObjectId,
-    objects: &BTreeMap<ObjectId, &'o Value>,
-) -> Vec<ObjectId> {
+fn transitive_owners(id: &ObjectId, objects: &BTreeMap<ObjectId, &Value>) -> Vec<ObjectId> {
     let mut owners = Vec::new();
     let mut next = vec![id.clone()];
     while let Some(id) = next.pop() {
-        let object = objects.get(&id);
-        let references = object.and_then(|object| object.pointer("/metadata/ownerReferences"));
-        let references = references.and_then(Value::as_array);
-        if references.is_none_or(Vec::is_empty) {
-            owners.extend(object.and_then(|object| infer_owner(&id, object, objects)));
+        let Some(object) = objects.get(&id) else {
             continue;
+        };
+        let references = array_at(object, "/metadata/ownerReferences");
+        if references.is_empty() {
+            owners.extend(infer_owner(&id, object, objects));
         }
-        for reference in references.into_iter().flatten() {
+        for reference in references {
             let candidates = id.owner_candidates(reference);
             let known = candidates
                 .into_iter()
@@ -212,11 +196,10 @@ pub(super) fn remove_bootstrap_source(object: &mut Value, id: &ObjectId) -> Opti
         .iter()
         .find(|(group, kind, _)| id.is(group, kind))?;
     let removed = pointers.iter().filter(|pointer| {
-        let Some((parent, name)) = pointer.rsplit_once('/') else {
-            return false;
-        };
-        let parent = object.pointer_mut(parent).and_then(Value::as_object_mut);
-        parent.is_some_and(|parent| parent.remove(&name.replace("~1", "/")).is_some())
+        let field = pointer.rsplit_once('/');
+        field.is_some_and(|(parent, name)| {
+            remove_field(object, parent, &name.replace("~1", "/")).is_some()
+        })
     });
     let removed: Vec<_> = removed.map(|pointer| pointer.replace("~1", "/")).collect();
     (!removed.is_empty()).then(|| {

@@ -1,6 +1,7 @@
 //! Undoes a single change to an object while preserving later ones.
 
 use super::autoscalers::{is_unsafe_scale_down, keep_live_replicas};
+use super::json_fields::{NON_CONTENT_FIELDS, set_or_remove};
 use serde_json::{Map, Value};
 
 /// Returns `live` without the change from `before` to `after`. Fields that have changed again keep
@@ -8,27 +9,17 @@ use serde_json::{Map, Value};
 #[must_use]
 pub fn undo_change(before: &Value, after: &Value, live: &Value) -> Value {
     let mut object = live.clone();
-    if let (Some(before), Some(after), Some(live)) =
-        (before.as_object(), after.as_object(), live.as_object())
+    if let (Value::Object(before), Value::Object(after), Value::Object(live)) =
+        (before, after, live)
     {
-        let is_content =
-            |name: &&String| !["apiVersion", "kind", "metadata", "status"].contains(&name.as_str());
-        let names = before.keys().chain(after.keys()).filter(is_content);
-        let mut content = live.clone();
-        for name in names {
-            undo_entry(&mut content, name, before, after, live);
-        }
-        object = content.into();
+        object = undo_map(before, after, live, &NON_CONTENT_FIELDS);
     }
     for part in ["labels", "annotations"] {
         let pointer = format!("/metadata/{part}");
         let [before, after, now] = [before, after, live].map(|state| state.pointer(&pointer));
         let value = undo_value(before, after, now);
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-            match value {
-                Some(value) => metadata.insert(part.into(), value),
-                None => metadata.remove(part),
-            };
+            set_or_remove(metadata, part, value);
         }
     }
     if is_unsafe_scale_down(&object, live) {
@@ -37,17 +28,19 @@ pub fn undo_change(before: &Value, after: &Value, live: &Value) -> Value {
     object
 }
 
-fn undo_entry(
-    content: &mut Map<String, Value>,
-    name: &str,
+fn undo_map(
     before: &Map<String, Value>,
     after: &Map<String, Value>,
     live: &Map<String, Value>,
-) {
-    match undo_value(before.get(name), after.get(name), live.get(name)) {
-        Some(value) => content.insert(name.into(), value),
-        None => content.remove(name),
-    };
+    ignored: &[&str],
+) -> Value {
+    let mut content = live.clone();
+    let names = before.keys().chain(after.keys());
+    for name in names.filter(|name| !ignored.contains(&name.as_str())) {
+        let value = undo_value(before.get(name), after.get(name), live.get(name));
+        set_or_remove(&mut content, name, value);
+    }
+    content.into()
 }
 
 /// Returns the value of one field after the undo, or `None` if it is absent.
@@ -64,11 +57,7 @@ fn undo_value(
     }
     match (before, after, live) {
         (Some(Value::Object(before)), Some(Value::Object(after)), Some(Value::Object(live))) => {
-            let mut content = live.clone();
-            for name in before.keys().chain(after.keys()) {
-                undo_entry(&mut content, name, before, after, live);
-            }
-            Some(content.into())
+            Some(undo_map(before, after, live, &[]))
         }
         (Some(Value::Array(before)), Some(Value::Array(after)), Some(Value::Array(live)))
             if before.len() == after.len() && after.len() == live.len() =>

@@ -1,7 +1,7 @@
 //! Records a write to an object so that it can be undone if nobody has changed the object since.
 
 use super::creation_order::creation_rank;
-use super::json_fields::str_at;
+use super::json_fields::{array_items, str_at};
 use super::object_id::ObjectId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -37,8 +37,7 @@ fn resource_version(object: &Value) -> Option<i64> {
 }
 
 fn external_managers(object: &Value) -> Vec<Value> {
-    let fields = object.pointer("/metadata/managedFields");
-    let fields = fields.and_then(Value::as_array).into_iter().flatten();
+    let fields = array_items(object, "/metadata/managedFields");
     let is_other = |entry: &&Value| {
         str_at(entry, "/subresource") != "status"
             && !IGNORED_MANAGERS.contains(&str_at(entry, "/manager"))
@@ -80,9 +79,8 @@ impl UndoRecord {
                 metadata.insert(part.into(), value.clone());
             }
         }
-        let part = |name: &str| object.get(name).cloned().unwrap_or_default();
         UndoRecord {
-            object: json!({"apiVersion": part("apiVersion"), "kind": part("kind"), "metadata": metadata}),
+            object: json!({"apiVersion": object.get("apiVersion"), "kind": object.get("kind"), "metadata": metadata}),
             uid: String::new(),
             before: None,
             after: None,
