@@ -33,7 +33,7 @@ pub(crate) fn advice_passes_them_to_kubectl_unchanged(cluster: &OperatorCluster)
     // The advice has no connection flags, so the plan warns if this command had any.
     const WARNING: &str = "use your current kubectl context";
     assert!(!plan.contains(WARNING), "{plan}");
-    let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
+    let kubeconfig = format!("--kubeconfig={}", cluster.outside_kubeconfig().display());
     let restore = ["restore", "deployment/tenant", "-n", "shop", &kubeconfig];
     let plan_with_flag = ok(cluster, &restore);
     assert!(plan_with_flag.contains(WARNING), "{plan_with_flag}");
