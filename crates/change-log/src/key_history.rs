@@ -1,11 +1,11 @@
 //! Queries the log for the versions and deletions of keys, and for their state at a revision.
 
-use crate::record::{LogRecord, LogRecordKind, has_any_prefix};
-use crate::revision_time_index::Marks;
-use crate::segment_merge::{MultiSegmentCursor, MultiSegmentError};
-use crate::{LogPosition, Segment, SegmentName, TimestampedRevision};
+use crate::record::{LogRecord, LogRecordKind, PendingRecord, has_any_prefix};
+use crate::revision_time_index::{Marks, RevisionTimeBounds};
+use crate::segment_merge::{MultiSegmentCursor, MultiSegmentError, in_segment};
+use crate::{LogPosition, Segment, SegmentName};
 use etcd_file::mvcc::Revision;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -33,26 +33,6 @@ pub enum LoggedKeyState {
     NotChanged,
     /// The key may have changed during a gap in the log.
     Unknown,
-}
-
-/// The two marks that bracket a revision or a point in time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RevisionTimeBounds {
-    /// The last mark before it.
-    pub after: Option<TimestampedRevision>,
-    /// The first mark at or after it.
-    pub until: Option<TimestampedRevision>,
-}
-
-impl RevisionTimeBounds {
-    /// Returns the second in which the change was made, if the marks are as close as those of a
-    /// watch.
-    #[must_use]
-    pub fn second(&self) -> Option<Timestamp> {
-        let (after, until) = self.after.zip(self.until)?;
-        let start = until.at.checked_sub(SignedDuration::from_secs(1)).ok()?;
-        (start..=until.at).contains(&after.at).then_some(start)
-    }
 }
 
 /// The log of one incarnation of a cluster.
@@ -117,31 +97,29 @@ impl<'f> LogHistory<'f> {
         each: &mut dyn FnMut(KeyVersion<'_>) -> ControlFlow<()>,
     ) -> Result<(), MultiSegmentError> {
         let mut merged = MultiSegmentCursor::new(self.segments.iter(), prefix)?;
-        let mut before: Option<PendingVersion> = None;
+        let mut emit = |record: LogRecord<'_>, segment| {
+            let known_until = self.known_until(record.key, segment);
+            each(KeyVersion {
+                record,
+                known_until,
+            })
+        };
+        let mut before: Option<(PendingRecord, usize)> = None;
         while let Some((record, segment)) = merged.next()? {
-            let is_other_key = |pending: &mut PendingVersion| pending.key != record.key;
             let main = record.revision.main;
             let is_newer = main > after;
-            if let Some(pending) = before.take_if(|pending| is_newer || is_other_key(pending))
-                && each(pending.version(self)).is_break()
-            {
+            let newest = before.take_if(|(pending, _)| is_newer || pending.key != record.key);
+            if newest.is_some_and(|(pending, segment)| emit(pending.record(), segment).is_break()) {
                 return Ok(());
             }
             if !is_newer {
-                before = Some(PendingVersion::new(&record, segment));
-            } else if main <= to {
-                let known_until = self.known_until(record.key, segment);
-                let version = KeyVersion {
-                    record,
-                    known_until,
-                };
-                if each(version).is_break() {
-                    return Ok(());
-                }
+                before = Some((PendingRecord::new(&record), segment));
+            } else if main <= to && emit(record, segment).is_break() {
+                return Ok(());
             }
         }
-        if let Some(pending) = before {
-            let _ = each(pending.version(self));
+        if let Some((pending, segment)) = before {
+            let _ = emit(pending.record(), segment);
         }
         Ok(())
     }
@@ -208,11 +186,8 @@ impl<'f> LogHistory<'f> {
     }
 
     fn omits_key(&self, segment: usize, key: &[u8]) -> bool {
-        let omitted = self
-            .segments
-            .get(segment)
-            .map(|opened| &opened.head().left_out);
-        omitted.is_some_and(|prefixes| has_any_prefix(key, prefixes))
+        let segment = self.segments.get(segment);
+        segment.is_some_and(|segment| has_any_prefix(key, &segment.head().left_out))
     }
 
     /// Returns the position up to which every change of `key` is logged, starting from `segment`.
@@ -256,7 +231,6 @@ impl<'f> LogHistory<'f> {
     /// same checksum had the same state at that revision.
     pub fn first_record_checksum(&self, revision: i64) -> Result<Option<u32>, MultiSegmentError> {
         let target = Revision::first_of(revision);
-        let in_segment = |index| move |error| MultiSegmentError { index, error };
         for (index, (name, segment)) in self.named_segments().enumerate() {
             if name.after.includes(target) || !name.to.includes(target) {
                 continue;
@@ -275,47 +249,12 @@ impl<'f> LogHistory<'f> {
     /// Returns the marks between which a revision was created.
     #[must_use]
     pub fn marks_around_revision(&self, revision: i64) -> RevisionTimeBounds {
-        let (after, until) = self.marks.around_revision(revision);
-        RevisionTimeBounds { after, until }
+        self.marks.around_revision(revision)
     }
 
     /// Returns the marks around a time. If the clock was set back, the later occurrence is used.
     #[must_use]
     pub fn marks_around_time(&self, time: Timestamp) -> RevisionTimeBounds {
-        let (after, until) = self.marks.around_time(time);
-        RevisionTimeBounds { after, until }
-    }
-}
-
-/// An owned record, held until it is known to be the newest one.
-struct PendingVersion {
-    revision: etcd_file::mvcc::Revision,
-    kind: LogRecordKind,
-    key: Vec<u8>,
-    stored: Vec<u8>,
-    segment: usize,
-}
-
-impl PendingVersion {
-    fn new(record: &LogRecord<'_>, segment: usize) -> Self {
-        PendingVersion {
-            revision: record.revision,
-            kind: record.kind,
-            key: record.key.to_vec(),
-            stored: record.stored.to_vec(),
-            segment,
-        }
-    }
-
-    fn version<'o>(&'o self, history: &LogHistory<'_>) -> KeyVersion<'o> {
-        KeyVersion {
-            record: LogRecord {
-                revision: self.revision,
-                kind: self.kind,
-                key: &self.key,
-                stored: &self.stored,
-            },
-            known_until: history.known_until(&self.key, self.segment),
-        }
+        self.marks.around_time(time)
     }
 }

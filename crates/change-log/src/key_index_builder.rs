@@ -42,18 +42,9 @@ pub fn build_key_index(
         Ok(())
     })?;
     out.write_all(&header.to_bytes())?;
-    let mut write = |entry: Entry| {
-        if entry.newest.is_deletion {
-            Ok(())
-        } else {
-            out.write_all(&entry.to_bytes())
-        }
-    };
+    let mut write = |entry: Entry| entry.write_if_live(out);
     if runs.file.is_none() {
-        for entry in newest_per_key(&mut run) {
-            write(entry)?;
-        }
-        return Ok(());
+        return Ok(newest_per_key(&mut run).try_for_each(write)?);
     }
     runs.add(&mut run, scratch)?;
     drop(run);

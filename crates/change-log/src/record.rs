@@ -17,6 +17,16 @@ pub enum LogRecordKind {
     PutWithoutValue,
 }
 
+impl LogRecordKind {
+    pub(crate) fn new(is_deletion: bool) -> Self {
+        if is_deletion {
+            Self::Deletion
+        } else {
+            Self::Put
+        }
+    }
+}
+
 /// One change to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogRecord<'r> {
@@ -49,11 +59,7 @@ impl<'r> LogRecord<'r> {
     pub fn parse(revision: Revision, is_deletion: bool, stored: &'r [u8]) -> Option<Self> {
         Some(LogRecord {
             revision,
-            kind: if is_deletion {
-                LogRecordKind::Deletion
-            } else {
-                LogRecordKind::Put
-            },
+            kind: LogRecordKind::new(is_deletion),
             key: part(stored, decode(stored)?.key),
             stored,
         })
@@ -95,6 +101,34 @@ impl<'r> LogRecord<'r> {
         }
         write_varint(out, self.stored.len() as u64);
         out.extend_from_slice(self.stored);
+    }
+}
+
+/// A copy of a record, held until it is known whether a later one supersedes it.
+pub(crate) struct PendingRecord {
+    revision: Revision,
+    kind: LogRecordKind,
+    pub(crate) key: Vec<u8>,
+    stored: Vec<u8>,
+}
+
+impl PendingRecord {
+    pub(crate) fn new(record: &LogRecord<'_>) -> Self {
+        PendingRecord {
+            revision: record.revision,
+            kind: record.kind,
+            key: record.key.to_vec(),
+            stored: record.stored.to_vec(),
+        }
+    }
+
+    pub(crate) fn record(&self) -> LogRecord<'_> {
+        LogRecord {
+            revision: self.revision,
+            kind: self.kind,
+            key: &self.key,
+            stored: &self.stored,
+        }
     }
 }
 

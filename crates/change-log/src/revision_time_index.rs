@@ -3,12 +3,32 @@
 
 use crate::TimestampedRevision;
 use etcd_file::protobuf_wire::{varint, write_varint};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// A lookup decodes at most this many marks.
 const CHUNK_MARKS: usize = 32;
+
+/// The two marks that bracket a revision or a point in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RevisionTimeBounds {
+    /// The last mark before it.
+    pub after: Option<TimestampedRevision>,
+    /// The first mark at or after it.
+    pub until: Option<TimestampedRevision>,
+}
+
+impl RevisionTimeBounds {
+    /// Returns the second in which the change was made, if the marks are as close as those of a
+    /// watch.
+    #[must_use]
+    pub fn second(&self) -> Option<Timestamp> {
+        let (after, until) = self.after.zip(self.until)?;
+        let start = until.at.checked_sub(SignedDuration::from_secs(1)).ok()?;
+        (start..=until.at).contains(&after.at).then_some(start)
+    }
+}
 
 /// Distinct marks in ascending order.
 #[derive(Default)]
@@ -89,39 +109,34 @@ impl Marks {
     }
 
     /// Returns the last mark below a revision, and the mark after it.
-    pub(crate) fn around_revision(
-        &self,
-        revision: i64,
-    ) -> (Option<TimestampedRevision>, Option<TimestampedRevision>) {
+    pub(crate) fn around_revision(&self, revision: i64) -> RevisionTimeBounds {
         let is_below = |chunk: &Chunk| chunk.first.revision < revision;
         let chunk = self.chunks.partition_point(is_below).saturating_sub(1);
-        let mut before = None;
+        let (mut after, mut until) = (None, None);
         for mark in self.iter_from(chunk) {
             if mark.revision >= revision {
-                return (before, Some(mark));
+                until = Some(mark);
+                break;
             }
-            before = Some(mark);
+            after = Some(mark);
         }
-        (before, None)
+        RevisionTimeBounds { after, until }
     }
 
     /// Returns the last mark at or before a time, and the mark after it. Times are not ordered,
     /// because a clock can be set back.
-    pub(crate) fn around_time(
-        &self,
-        time: Timestamp,
-    ) -> (Option<TimestampedRevision>, Option<TimestampedRevision>) {
-        let (mut before, mut next) = (None, None);
+    pub(crate) fn around_time(&self, time: Timestamp) -> RevisionTimeBounds {
+        let (mut after, mut until) = (None, None);
         let chunks = self.chunks.partition_point(|chunk| chunk.earliest <= time);
         let marks = self.iter_from(chunks.saturating_sub(1));
         for mark in marks.take(CHUNK_MARKS + 1) {
             if mark.at <= time {
-                (before, next) = (Some(mark), None);
+                (after, until) = (Some(mark), None);
             } else {
-                next = next.or(Some(mark));
+                until = until.or(Some(mark));
             }
         }
-        (before, next)
+        RevisionTimeBounds { after, until }
     }
 }
 
@@ -174,7 +189,10 @@ mod tests {
             all.dedup();
             let marks = Marks::union(&parts.into_iter().map(Marks::new).collect::<Vec<_>>());
             prop_assert_eq!(marks.iter_from(0).collect::<Vec<_>>(), &all[..]);
-            let around = |next: usize| (all[..next].last().copied(), all.get(next).copied());
+            let around = |next: usize| RevisionTimeBounds {
+                after: all[..next].last().copied(),
+                until: all.get(next).copied(),
+            };
             let next = all.partition_point(|mark| mark.revision < wanted.revision);
             prop_assert_eq!(marks.around_revision(wanted.revision), around(next));
             let last = all.iter().rposition(|mark| mark.at <= wanted.at);

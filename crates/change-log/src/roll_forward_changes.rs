@@ -3,11 +3,11 @@
 //! Usually only the newest change of each key keeps its value. The others are needed because etcd
 //! counts each key's changes at startup.
 
-use crate::record::{LogRecord, LogRecordKind, has_any_prefix, without_value};
-use crate::segment_merge::{MultiSegmentCursor, MultiSegmentError};
+use crate::record::{LogRecord, LogRecordKind, PendingRecord, has_any_prefix, without_value};
+use crate::segment_merge::{MultiSegmentCursor, MultiSegmentError, in_segment};
 use crate::segment_name::covered_until;
 use crate::source_database::{IngestError, SourceDatabase};
-use crate::{LogHistory, LogPosition, SegmentError};
+use crate::{LogHistory, LogPosition};
 use etcd_file::external_sort::{ExternalSorter, SortedRecords};
 use etcd_file::finding::printable;
 use etcd_file::mvcc::{Revision, RevisionKey};
@@ -64,41 +64,6 @@ pub struct RollForwardChanges {
     omitted: Vec<String>,
 }
 
-/// An owned record, held until it is known whether a later one supersedes it.
-struct PendingRecord {
-    key: RevisionKey,
-    kind: LogRecordKind,
-    user_key: Vec<u8>,
-    stored: Vec<u8>,
-}
-
-impl PendingRecord {
-    fn new(record: &LogRecord<'_>) -> Self {
-        PendingRecord {
-            key: RevisionKey {
-                revision: record.revision,
-                tombstone: record.kind == LogRecordKind::Deletion,
-            },
-            kind: record.kind,
-            user_key: record.key.to_vec(),
-            stored: record.stored.to_vec(),
-        }
-    }
-
-    fn record(&self) -> LogRecord<'_> {
-        LogRecord {
-            revision: self.key.revision,
-            kind: self.kind,
-            key: &self.user_key,
-            stored: &self.stored,
-        }
-    }
-}
-
-fn in_segment(error: SegmentError) -> RollForwardError {
-    RollForwardError::Segment(MultiSegmentError { index: 0, error })
-}
-
 /// Returns whether the database has the record, or `None` if it may have been compacted.
 fn database_has_record(
     database: &SourceDatabase<'_>,
@@ -136,13 +101,13 @@ impl LogHistory<'_> {
                 }
                 compared += 1;
             }
-            let mut records = segment.records(b"").map_err(in_segment)?;
+            let mut records = segment.records(b"").map_err(in_segment(0))?;
             let mut newest: Option<PendingRecord> = None;
             while compared < RECORDS_TO_COMPARE {
                 let next = records.current();
                 let next = next.map(|record| (record, record.revision.main <= revision));
                 let is_replaced = |pending: &PendingRecord| {
-                    next.is_some_and(|(next, is_before)| is_before && next.key == pending.user_key)
+                    next.is_some_and(|(next, is_before)| is_before && next.key == pending.key)
                 };
                 if let Some(pending) = newest.take_if(|pending| !is_replaced(pending)) {
                     match database_has_record(database, &pending.record())? {
@@ -155,7 +120,7 @@ impl LogHistory<'_> {
                     break;
                 };
                 newest = is_before.then(|| PendingRecord::new(&record));
-                records.advance().map_err(in_segment)?;
+                records.advance().map_err(in_segment(0))?;
             }
         }
         Ok(compared > 0)
@@ -171,7 +136,7 @@ impl LogHistory<'_> {
             return Ok(None);
         };
         for (_, segment) in self.named_segments() {
-            let mut records = segment.records(b"").map_err(in_segment)?;
+            let mut records = segment.records(b"").map_err(in_segment(0))?;
             while let Some(record) = records.current() {
                 let is_consistent = match database.record(&mut stored, record.revision)? {
                     Some((_, actual)) => actual == record.stored,
@@ -180,7 +145,7 @@ impl LogHistory<'_> {
                 if !is_consistent {
                     return Ok(Some(record.revision.main));
                 }
-                records.advance().map_err(in_segment)?;
+                records.advance().map_err(in_segment(0))?;
             }
         }
         Ok(None)
@@ -208,10 +173,7 @@ impl LogHistory<'_> {
             .filter(|(name, _)| name.to > start && name.after < end);
         let between: Vec<_> = between.collect();
         // Keys that any one segment omits cannot be rolled forward.
-        let omitted = between
-            .iter()
-            .flat_map(|(_, segment)| &segment.head().left_out);
-        let omitted: BTreeSet<_> = omitted.cloned().collect();
+        let omitted = self.omitted_prefixes(after, to);
 
         let mut changes = ChangeSorter {
             sorter: ExternalSorter::keep_all(scratch),
@@ -235,22 +197,19 @@ impl LogHistory<'_> {
                     continue;
                 }
                 if let Some(before) = pending.replace(PendingRecord::new(&record)) {
-                    changes.add(&before, before.user_key == record.key)?;
+                    changes.add(&before.record(), before.key == record.key)?;
                 }
             }
             if let Some(last) = pending {
-                changes.add(&last, false)?;
+                changes.add(&last.record(), false)?;
             }
         }
         Ok(RollForwardChanges {
             sorted: changes.sorter.finish()?,
-            after: Revision {
-                main: after,
-                sub: i64::MAX,
-            },
+            after: start.revision(),
             to,
             leases: changes.leases,
-            omitted: omitted.into_iter().collect(),
+            omitted: omitted.into_iter().map(String::from).collect(),
         })
     }
 
@@ -266,7 +225,7 @@ impl LogHistory<'_> {
                 break;
             }
             let known = segment.read_leases();
-            for (lease, ttl_s) in known.map_err(|error| MultiSegmentError { index, error })? {
+            for (lease, ttl_s) in known.map_err(in_segment(index))? {
                 if leases.contains(&lease) {
                     ttls.entry(lease).or_insert(ttl_s);
                 }
@@ -283,18 +242,22 @@ struct ChangeSorter<'s> {
 }
 
 impl ChangeSorter<'_> {
-    fn add(&mut self, pending: &PendingRecord, is_replaced: bool) -> Result<(), RollForwardError> {
-        let kv = pending.record().key_value();
-        match pending.kind {
+    fn add(&mut self, record: &LogRecord<'_>, is_replaced: bool) -> Result<(), RollForwardError> {
+        let kv = record.key_value();
+        let key = RevisionKey {
+            revision: record.revision,
+            tombstone: record.kind == LogRecordKind::Deletion,
+        };
+        match record.kind {
             LogRecordKind::Deletion => {}
             _ if is_replaced => {
-                let stored = without_value(&pending.user_key, &kv);
-                return Ok(self.sorter.push(&pending.key.to_bytes(), &stored)?);
+                let stored = without_value(record.key, &kv);
+                return Ok(self.sorter.push(&key.to_bytes(), &stored)?);
             }
             LogRecordKind::PutWithoutValue => {
                 return Err(RollForwardError::NoValue {
-                    key: printable(&pending.user_key),
-                    revision: pending.key.revision.main,
+                    key: printable(record.key),
+                    revision: record.revision.main,
                 });
             }
             LogRecordKind::Put if kv.lease != 0 => {
@@ -305,7 +268,7 @@ impl ChangeSorter<'_> {
             }
             LogRecordKind::Put => {}
         }
-        Ok(self.sorter.push(&pending.key.to_bytes(), &pending.stored)?)
+        Ok(self.sorter.push(&key.to_bytes(), record.stored)?)
     }
 }
 

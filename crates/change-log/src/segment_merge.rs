@@ -7,7 +7,7 @@ use crate::segment_writer::SegmentWriter;
 use crate::windowed_segment_reader::{SegmentWindow, SharedBlockCache, window_bytes};
 use etcd_file::mvcc::Revision;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io::{self, Write};
 
 /// Memory for the records of all segments that are read at once.
@@ -21,7 +21,7 @@ pub struct MultiSegmentError {
     pub error: SegmentError,
 }
 
-fn in_segment(index: usize) -> impl Fn(SegmentError) -> MultiSegmentError {
+pub(crate) fn in_segment(index: usize) -> impl Fn(SegmentError) -> MultiSegmentError {
     move |error| MultiSegmentError { index, error }
 }
 
@@ -171,29 +171,21 @@ fn merged_header(segments: &[Segment<'_>]) -> Option<SegmentHeader> {
         let names = prev.name().zip(next.name());
         names.is_some_and(|(prev, next)| prev.is_followed_by(&next))
     });
-    let (first, last) = (
-        headers().next()?,
-        headers().next_back().filter(|_| contiguous)?,
-    );
+    let first = headers().next().filter(|_| contiguous)?;
+    let last = headers().next_back()?;
     let mut marks: Vec<TimestampedRevision> = headers()
         .flat_map(|header| header.marks.iter().copied())
         .collect();
     marks.sort_by_key(|mark| mark.revision);
     marks.dedup();
-    let mut omitted: Vec<_> = headers()
-        .flat_map(|header| header.left_out.clone())
-        .collect();
-    omitted.sort();
-    omitted.dedup();
+    let omitted: BTreeSet<_> = headers().flat_map(|header| &header.left_out).collect();
     let mut leases = BTreeMap::new();
-    for header in headers() {
-        leases.extend(&header.leases);
-    }
+    leases.extend(headers().flat_map(|header| &header.leases));
     Some(SegmentHeader {
         after: first.after.clone(),
         marks,
         without_base: headers().map(|header| header.without_base).sum(),
-        left_out: omitted,
+        left_out: omitted.into_iter().cloned().collect(),
         leases,
         ..last.clone()
     })

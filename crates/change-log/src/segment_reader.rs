@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 /// Limits the memory that a corrupt or malicious segment can demand.
-const MAX_INDEX_BYTES: usize = 32 << 20;
+const MAX_INDEX_BYTES: u64 = 32 << 20;
 const MAX_BLOCK_BYTES: u64 = MAX_RECORD_BYTES as u64 + (4 << 20);
 pub(crate) const UNREADABLE_RECORD: SegmentError = SegmentError::Damaged("unreadable record");
 
@@ -19,6 +19,7 @@ pub(crate) const UNREADABLE_RECORD: SegmentError = SegmentError::Damaged("unread
 struct Block {
     offset: u64,
     packed_bytes: u64,
+    /// The unpacked size or, for the index, its limit.
     bytes: u64,
     crc32c: u32,
     first_key: Box<[u8]>,
@@ -31,35 +32,24 @@ pub struct Segment<'f> {
     blocks: Vec<Block>,
 }
 
-fn read_packed(
-    file: &dyn ReadAt,
-    offset: u64,
-    packed_bytes: u64,
-    crc32c: u32,
-) -> Result<Vec<u8>, SegmentError> {
-    let mut packed = vec![0; packed_bytes as usize];
-    file.read_exact_at(&mut packed, offset)?;
-    if crc32c::crc32c(&packed) != crc32c {
-        return Err(SegmentError::Damaged("checksum mismatch"));
+impl Block {
+    fn read_packed(&self, file: &dyn ReadAt) -> Result<Vec<u8>, SegmentError> {
+        let mut packed = vec![0; self.packed_bytes as usize];
+        file.read_exact_at(&mut packed, self.offset)?;
+        if crc32c::crc32c(&packed) != self.crc32c {
+            return Err(SegmentError::Damaged("checksum mismatch"));
+        }
+        Ok(packed)
     }
-    Ok(packed)
-}
 
-fn unpack(
-    file: &dyn ReadAt,
-    offset: u64,
-    packed_bytes: u64,
-    max_bytes: usize,
-    crc32c: u32,
-) -> Result<Vec<u8>, SegmentError> {
-    let packed = read_packed(file, offset, packed_bytes, crc32c)?;
-    // The whole capacity counts against `RLIMIT_DATA`, even if it is never touched.
-    let declared = zstd::zstd_safe::get_frame_content_size(&packed)
-        .ok()
-        .flatten();
-    let capacity = declared.map_or(max_bytes, |bytes| bytes.min(max_bytes as u64) as usize);
-    let unpacked = zstd::bulk::decompress(&packed, capacity);
-    unpacked.map_err(|_| SegmentError::Damaged("cannot decompress a block"))
+    fn unpack(&self, file: &dyn ReadAt) -> Result<Vec<u8>, SegmentError> {
+        let packed = self.read_packed(file)?;
+        // The whole capacity counts against `RLIMIT_DATA`, even if it is never touched.
+        let declared = zstd::zstd_safe::get_frame_content_size(&packed).ok();
+        let capacity = declared.flatten().unwrap_or(self.bytes).min(self.bytes);
+        let unpacked = zstd::bulk::decompress(&packed, capacity as usize);
+        unpacked.map_err(|_| SegmentError::Damaged("cannot decompress a block"))
+    }
 }
 
 impl<'f> Segment<'f> {
@@ -97,10 +87,16 @@ impl<'f> Segment<'f> {
         let packed_bytes = u64::from(u32::from_le_bytes([l0, l1, l2, l3]));
         let index_at = footer_at
             .checked_sub(packed_bytes)
-            .filter(|_| packed_bytes <= MAX_INDEX_BYTES as u64);
+            .filter(|_| packed_bytes <= MAX_INDEX_BYTES);
         let index_at = index_at.ok_or_else(damaged("the index is too large"))?;
-        let crc32c = u32::from_le_bytes([c0, c1, c2, c3]);
-        let index = unpack(file, index_at, packed_bytes, MAX_INDEX_BYTES, crc32c)?;
+        let frame = Block {
+            offset: index_at,
+            packed_bytes,
+            bytes: MAX_INDEX_BYTES,
+            crc32c: u32::from_le_bytes([c0, c1, c2, c3]),
+            first_key: Box::default(),
+        };
+        let index = frame.unpack(file)?;
         let end = index.iter().position(|byte| *byte == b'\n');
         let (head, blocks) = index.split_at(end.ok_or_else(damaged("the header is missing"))?);
         let head = read_head(head)?;
@@ -147,18 +143,14 @@ impl<'f> Segment<'f> {
 
     /// Verifies the checksums of all blocks without decompressing them.
     pub fn verify(&self) -> Result<(), SegmentError> {
-        self.blocks.iter().try_for_each(|block| {
-            read_packed(&*self.file, block.offset, block.packed_bytes, block.crc32c).map(drop)
-        })
+        let mut blocks = self.blocks.iter();
+        blocks.try_for_each(|block| block.read_packed(&*self.file).map(drop))
     }
 
     /// Decompresses a block. Returns no bytes if `index` is past the end.
     pub(crate) fn read_block(&self, index: usize) -> Result<Vec<u8>, SegmentError> {
-        let Some(block) = self.blocks.get(index) else {
-            return Ok(Vec::new());
-        };
-        let (offset, bytes) = (block.offset, block.bytes as usize);
-        unpack(&*self.file, offset, block.packed_bytes, bytes, block.crc32c)
+        let block = self.blocks.get(index);
+        block.map_or(Ok(Vec::new()), |block| block.unpack(&*self.file))
     }
 
     /// Returns a cursor over the records whose key starts with `prefix`.
@@ -242,16 +234,12 @@ impl SegmentCursor<'_, '_> {
     pub fn advance(&mut self) -> Result<(), SegmentError> {
         loop {
             self.step()?;
-            let Some(record) = self.current() else {
-                return Ok(());
-            };
-            if record.key.starts_with(&self.prefix) {
-                return Ok(());
+            match self.current() {
+                Some(record) if record.key < &*self.prefix => continue,
+                Some(record) if !record.key.starts_with(&self.prefix) => self.end(),
+                _ => {}
             }
-            if record.key > &*self.prefix {
-                self.end();
-                return Ok(());
-            }
+            return Ok(());
         }
     }
 

@@ -4,20 +4,18 @@
 use crate::LogPosition;
 use crate::key_index::{KeyIndexError, KeyIndexValue};
 use crate::record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES, has_any_prefix, without_value};
-use crate::segment_header::{LastRecordChecksum, RaftProgress, SegmentHeader};
+use crate::segment_header::{RaftProgress, SegmentHeader};
 use crate::segment_reader::{Segment, SegmentError};
 use etcd_file::bolt::{
     BoltFile, BoltOpenError, BoltRewrite, Cursor, CursorError, ElementValue, RewriteError,
 };
+use etcd_file::mvcc::bucket_names::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
 use etcd_file::mvcc::{KeyValue, KeyValueDecodeError, ParseRevisionError, Revision, RevisionKey};
 use etcd_file::protobuf_wire::first_number;
 use etcd_file::{FileAccessError, ReadAt};
 use std::collections::BTreeMap;
 use std::io;
 
-const KEY_BUCKET: &[u8] = b"key";
-const LEASE_BUCKET: &[u8] = b"lease";
-const META_BUCKET: &[u8] = b"meta";
 /// The only keys read from the `meta` bucket. Users cannot write there, but a file can be corrupt.
 const META_KEYS: [&[u8]; 4] = [
     b"term",
@@ -91,12 +89,8 @@ pub(crate) fn append_stored(
         return Ok(LogRecordKind::PutWithoutValue);
     }
     out.reserve(value.len() as usize);
-    value.for_each_chunk(0, value.len(), |chunk| out.extend_from_slice(chunk))?;
-    Ok(if is_deletion {
-        LogRecordKind::Deletion
-    } else {
-        LogRecordKind::Put
-    })
+    value.append_to(out, 0..value.len())?;
+    Ok(LogRecordKind::new(is_deletion))
 }
 
 impl<'f> SourceDatabase<'f> {
@@ -205,21 +199,16 @@ impl<'f> SourceDatabase<'f> {
     /// Returns whether this database has the segment's last record, or `None` if it may be
     /// compacted.
     pub fn has_last_record(&self, header: &SegmentHeader) -> Result<Option<bool>, IngestError> {
-        let LastRecordChecksum {
-            revision,
-            sub,
-            crc32c,
-        } = header.last;
         let last = Revision {
-            main: revision,
-            sub,
+            main: header.last.revision,
+            sub: header.last.sub,
         };
         let found = match &mut self.records()? {
             Some(records) => self.record(records, last)?,
             None => None,
         };
         Ok(match found {
-            Some((_, stored)) => Some(crc32c::crc32c(&stored) == crc32c),
+            Some((_, stored)) => Some(crc32c::crc32c(&stored) == header.last.crc32c),
             None => (last.main > self.compacted).then_some(false),
         })
     }
@@ -277,7 +266,9 @@ impl<'f> SourceDatabase<'f> {
             if progress(item.value.len()).is_break() {
                 return Err(FileAccessError::Cancelled.into());
             }
-            read_key(&mut item.value, &mut key)?;
+            let kv = KeyValue::decode(&mut item.value)?;
+            key.clear();
+            item.value.append_to(&mut key, kv.key)?;
             let newest = KeyIndexValue {
                 revision: record.revision,
                 is_deletion: record.tombstone,
@@ -297,29 +288,13 @@ impl<'f> SourceDatabase<'f> {
             return Ok(leases);
         };
         for id in ids {
-            let key = id.to_be_bytes();
-            bucket.seek(&key)?;
-            let Some(item) = bucket.next()?.filter(|item| item.key == key) else {
-                continue;
-            };
-            if let Some(ttl_s) = ttl_s(item.value.in_memory().unwrap_or_default()) {
-                leases.insert(id, ttl_s);
+            // The TTL is field 2 (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
+            if let Some(item) = bucket.find(&id.to_be_bytes())?
+                && let Some(ttl_s) = first_number(item.value.in_memory().unwrap_or_default(), 2)
+            {
+                leases.insert(id, ttl_s.cast_signed());
             }
         }
         Ok(leases)
     }
-}
-
-/// Reads a lease's TTL, which is field 2 (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
-fn ttl_s(lease: &[u8]) -> Option<i64> {
-    first_number(lease, 2).map(u64::cast_signed)
-}
-
-fn read_key(value: &mut ElementValue<'_>, key: &mut Vec<u8>) -> Result<(), IngestError> {
-    let kv = KeyValue::decode(value)?;
-    key.clear();
-    value.for_each_chunk(kv.key.start, kv.key.end, |chunk| {
-        key.extend_from_slice(chunk)
-    })?;
-    Ok(())
 }

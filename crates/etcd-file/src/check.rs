@@ -48,13 +48,8 @@ pub fn check(
     scratch: &dyn ScratchFileFactory,
     progress: ProgressCallback<'_>,
 ) -> Result<CheckReport, FileAccessError> {
-    check_and_capture(
-        file,
-        origin,
-        CapturedKeyValues::default(),
-        scratch,
-        progress,
-    )
+    let nothing = CapturedKeyValues::default();
+    check_and_capture(file, origin, nothing, scratch, progress)
 }
 
 /// Like [`check`], but also captures the values of the keys in `captured`.
@@ -80,10 +75,10 @@ pub fn check_and_capture(
     check_metas(&bolt, origin, &mut checked.structure);
 
     let mut content = ContentChecker::new(scratch, captured);
-    let report = bolt::check(&bolt, &mut content, &mut checked.structure, progress)?;
-    checked.tree_pages = report.tree_pages;
+    let tree_pages = bolt::check(&bolt, &mut content, &mut checked.structure, progress)?;
+    checked.tree_pages = tree_pages;
     let (mut summary, findings, missing) = content.finish(&bolt)?;
-    summary.in_use_bytes = (report.tree_pages + NON_TREE_PAGES) * u64::from(bolt.meta.page_size);
+    summary.in_use_bytes = (tree_pages + NON_TREE_PAGES) * u64::from(bolt.meta.page_size);
     checked.content = findings;
     checked.missing = missing;
     checked.summary = (checked.structure.errors() == 0).then_some(summary);
@@ -93,12 +88,11 @@ pub fn check_and_capture(
 fn check_metas(bolt: &BoltFile<'_>, origin: DatabaseFileKind, findings: &mut Findings) {
     for (page, meta) in (0..).zip(bolt.metas) {
         let Err(problem) = meta else { continue };
-        let offset_bytes = bolt.page_offset(page);
-        let finding = Finding::error(format!(
+        let problem = format!(
             "invalid meta page: {problem}; falling back to the other meta page (transaction {})",
             bolt.meta.txid
-        ))
-        .on_page(page, offset_bytes);
+        );
+        let finding = bolt.damage(page, problem);
         findings.push(match origin {
             DatabaseFileKind::Snapshot => finding,
             DatabaseFileKind::Database => finding.as_warning(),
@@ -113,10 +107,10 @@ fn check_metas(bolt: &BoltFile<'_>, origin: DatabaseFileKind, findings: &mut Fin
     }
     let extra_bytes = bolt.size_bytes.saturating_sub(bolt.logical_bytes());
     if origin == DatabaseFileKind::Snapshot && extra_bytes > 0 {
-        let finding = Finding::error(format!(
+        let finding = Finding::warning(format!(
             "{extra_bytes} trailing bytes past the high-water mark (page {}); etcd ignores them",
             bolt.meta.high_water_mark
         ));
-        findings.push(finding.as_warning().at_offset(bolt.logical_bytes()));
+        findings.push(finding.at_offset(bolt.logical_bytes()));
     }
 }

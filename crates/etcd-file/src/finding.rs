@@ -35,6 +35,11 @@ impl Finding {
         }
     }
 
+    /// Creates a warning without a location.
+    pub(crate) fn warning(problem: impl fmt::Display) -> Self {
+        Self::error(problem).as_warning()
+    }
+
     #[must_use]
     pub fn as_warning(mut self) -> Self {
         self.severity = Severity::Warning;

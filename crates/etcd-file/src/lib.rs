@@ -6,17 +6,6 @@
 //!
 //! A check reads each page once, through a 64 KiB buffer, and spills per-key state to scratch
 //! files.
-//!
-//! - [`bolt`]: bbolt pages, cursors, rewrites and the structural check.
-//! - [`mvcc`]: etcd's records, revisions, hashes and the content check.
-//! - [`check`], [`finding`]: all checks in a single pass, and their results.
-//! - [`membership`], [`raft`]: members, the WAL and raft snapshots.
-//! - [`new_cluster`]: preparing a database to seed a new cluster.
-//! - [`roll_forward`]: rolling a database forward or back.
-//! - [`keyspace`]: listing and comparing live keys, and replaying the WAL onto them.
-//! - [`snapshot_trailer`]: the SHA-256 trailer that `etcdctl snapshot save` writes.
-//! - [`external_sort`]: external sorting.
-//! - [`protobuf_wire`]: protobuf encoding.
 
 pub mod bolt;
 pub mod check;

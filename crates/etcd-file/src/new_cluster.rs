@@ -3,22 +3,18 @@
 
 use crate::bolt::{BoltRewrite, BucketEntries, RewriteError};
 use crate::membership::{MemberIdentity, StoredMember};
-use crate::mvcc::bucket_names::{KEY_BUCKET, META_BUCKET};
-use crate::mvcc::startup_checks::{NO_SPACE, parse_alarm};
+use crate::mvcc::bucket_names::{ALARM_BUCKET, KEY_BUCKET, META_BUCKET, SCHEDULED_COMPACTION};
+use crate::mvcc::startup_checks::{CORRUPT, NO_SPACE, parse_alarm};
 use crate::mvcc::{ParseRevisionError, Revision, RevisionKey};
 use serde::Deserialize;
 
 const MEMBERS: &[u8] = b"members";
 const MEMBERS_REMOVED: &[u8] = b"members_removed";
-const ALARM: &[u8] = b"alarm";
 const CLUSTER: &[u8] = b"cluster";
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
 const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
-const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
-/// `AlarmType.CORRUPT` in `api/etcdserverpb/rpc.proto`.
-const CORRUPT: u64 = 2;
 
 /// The revisions, versions, alarms and membership recorded in a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,7 +112,7 @@ pub fn read_database_info(
         }
     }
     let (mut corrupt, mut has_no_space) = (Vec::new(), false);
-    for key in rewrite.read(ALARM)?.keys() {
+    for key in rewrite.read(ALARM_BUCKET)?.keys() {
         let (member, alarm) = parse_alarm(key).map_err(|_| DatabaseInfoError::Alarm)?;
         if alarm == CORRUPT {
             corrupt.push(member);
@@ -169,11 +165,11 @@ pub fn apply_cluster_changes(
     if let Some(members) = &changes.members {
         set_members(rewrite, &mut meta, members)?;
     }
-    let mut alarms = rewrite.read(ALARM)?;
+    let mut alarms = rewrite.read(ALARM_BUCKET)?;
     let before = alarms.len();
     alarms.retain(|key, _| !matches!(parse_alarm(key), Ok((_, NO_SPACE))));
     if alarms.len() < before {
-        rewrite.replace(ALARM, alarms)?;
+        rewrite.replace(ALARM_BUCKET, alarms)?;
     }
     if let Some(main) = changes.revision {
         let key = Revision::first_of(main).to_key();
@@ -196,7 +192,7 @@ pub fn prepare_replay(
 
 /// Returns whether a member has an active alarm.
 pub fn has_alarm(rewrite: &BoltRewrite<'_, '_>, member_id: u64) -> Result<bool, RewriteError> {
-    let alarms = rewrite.read(ALARM)?;
+    let alarms = rewrite.read(ALARM_BUCKET)?;
     let mut alarms = alarms.keys().map(|key| parse_alarm(key));
     Ok(alarms.any(|alarm| alarm.is_ok_and(|(member, _)| member == member_id)))
 }

@@ -34,13 +34,12 @@ pub struct InvalidProtobuf(pub(crate) &'static str);
 /// Parses a message whose `fields` are numbered from 1. Calls `on_field` for each known top-level
 /// field and skips unknown ones.
 pub(crate) fn read<'b>(
-    mut bytes: &'b [u8],
+    bytes: &'b [u8],
     fields: &[WireFieldType],
     on_field: &mut dyn FnMut(u64, WireValue<'b>),
 ) -> Result<(), InvalidProtobuf> {
-    while !bytes.is_empty() {
-        let (number, content, rest) = next_field(bytes)?;
-        bytes = rest;
+    for field in all_fields(bytes) {
+        let (number, content) = field?;
         let known = usize::try_from(number - 1)
             .ok()
             .and_then(|at| fields.get(at));
@@ -60,13 +59,24 @@ pub(crate) fn read<'b>(
     Ok(())
 }
 
-pub(crate) fn has_field(mut bytes: &[u8], field: u64) -> Result<bool, InvalidProtobuf> {
-    while !bytes.is_empty() {
-        let (number, _, rest) = next_field(bytes)?;
-        if number == field {
+/// Returns the number and value of each field. Ends after the first invalid field.
+pub fn all_fields(
+    mut bytes: &[u8],
+) -> impl Iterator<Item = Result<(u64, WireValue<'_>), InvalidProtobuf>> {
+    std::iter::from_fn(move || {
+        let field = (!bytes.is_empty()).then(|| next_field(std::mem::take(&mut bytes)))?;
+        Some(field.map(|(number, content, rest)| {
+            bytes = rest;
+            (number, content)
+        }))
+    })
+}
+
+pub(crate) fn has_field(bytes: &[u8], wanted: u64) -> Result<bool, InvalidProtobuf> {
+    for field in all_fields(bytes) {
+        if field?.0 == wanted {
             return Ok(true);
         }
-        bytes = rest;
     }
     Ok(false)
 }
@@ -79,28 +89,18 @@ pub fn first_field(bytes: &[u8], field: u64) -> Option<&[u8]> {
 
 /// Returns the first varint field with this number.
 #[must_use]
-pub fn first_number(mut bytes: &[u8], field: u64) -> Option<u64> {
-    while !bytes.is_empty() {
-        let (number, content, rest) = next_field(bytes).ok()?;
-        bytes = rest;
-        if let (true, WireValue::Number(content)) = (number == field, content) {
-            return Some(content);
-        }
-    }
-    None
+pub fn first_number(bytes: &[u8], wanted: u64) -> Option<u64> {
+    all_fields(bytes).find_map(|field| match field {
+        Ok((number, WireValue::Number(content))) if number == wanted => Some(content),
+        _ => None,
+    })
 }
 
 /// Returns all length-delimited fields with this number.
-pub fn fields(mut bytes: &[u8], field: u64) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        while !bytes.is_empty() {
-            let (number, content, rest) = next_field(bytes).ok()?;
-            bytes = rest;
-            if let (true, WireValue::Bytes(content)) = (number == field, content) {
-                return Some(content);
-            }
-        }
-        None
+pub fn fields(bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
+    all_fields(bytes).filter_map(move |field| match field {
+        Ok((number, WireValue::Bytes(content))) if number == wanted => Some(content),
+        _ => None,
     })
 }
 

@@ -6,13 +6,11 @@
 
 use crate::bolt::{BoltFile, BoltRewrite, BucketAppender, PagesToWrite, RewriteError};
 use crate::keyspace::KeyspaceError;
-use crate::mvcc::bucket_names::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
+use crate::mvcc::bucket_names::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET, SCHEDULED_COMPACTION};
 use crate::mvcc::{Revision, RevisionKey, decode_record, for_each_record};
 use crate::protobuf_wire;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-
-const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 
 /// Removes all changes after `revision`, which must not have been compacted. Leases that have ended
 /// since get a TTL of `ended_lease_ttl_s`, so that their keys still expire.

@@ -1,11 +1,4 @@
 //! Decodes the keys and values that the API server stores in etcd. Performs no I/O.
-//!
-//! - `object_key`, `object_kind`, `read_object_fields`: map etcd keys and values to Kubernetes objects.
-//! - [`stored`]: decodes values as `kubectl get -o json` shows them.
-//! - [`object_selection`], `resource_types`, `label_selector`: resolve resource names and selectors.
-//! - [`field_diff`]: compares two states of an object.
-//! - [`encryption_config`], `decryption`: the API server's encryption at rest.
-//! - `loss_ranking`, `post_restore_review`, `volume_attachments`: what a restore loses, and what to review.
 
 mod decryption;
 pub mod encryption_config;

@@ -4,6 +4,7 @@
 use crate::resource_types::is_built_in_namespaced;
 use etcd_file::ReadAt;
 use etcd_file::bolt::BoltFile;
+use etcd_file::mvcc::bucket_names::KEY_BUCKET;
 use etcd_file::mvcc::{KeyValue, RevisionKey};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -189,7 +190,7 @@ fn ends_with_group(root: &str) -> bool {
 pub fn starts_with_default_root(database: &dyn ReadAt) -> bool {
     let scan = || {
         let bolt = BoltFile::open(database).ok()?;
-        let mut records = bolt.cursor(b"key").ok()??;
+        let mut records = bolt.cursor(KEY_BUCKET).ok()??;
         for _ in 0..OLDEST_RECORDS_TO_SCAN {
             let mut item = records.next().ok()??;
             let is_deletion = RevisionKey::parse(item.key).ok()?.tombstone;

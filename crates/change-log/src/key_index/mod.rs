@@ -110,17 +110,14 @@ impl<'f> KeyIndex<'f> {
     /// Returns whether enough has changed that the base table should be rewritten.
     #[must_use]
     pub fn needs_rewrite(&self) -> bool {
-        let threshold = (self.base.entries() / 8) as usize;
+        let threshold = (self.base.entries / 8) as usize;
         self.is_spilled || self.recent.len() > threshold.clamp(MIN_RECENT, MAX_RECENT)
     }
 
     fn recent_entries(&self) -> Vec<Entry> {
         let entries = self.recent.iter();
         let mut entries: Vec<_> = entries
-            .map(|(hash, newest)| Entry {
-                hash: *hash,
-                newest: *newest,
-            })
+            .map(|(&hash, &newest)| Entry { hash, newest })
             .collect();
         entries.sort_unstable_by_key(|entry| entry.hash);
         entries
@@ -139,14 +136,7 @@ impl<'f> KeyIndex<'f> {
     pub fn write_all(&self, out: &mut dyn Write) -> Result<(), KeyIndexError> {
         let header = out.write_all(&self.header.to_bytes());
         header.map_err(KeyIndexError::Write)?;
-        let mut write = |entry: Entry| {
-            if entry.newest.is_deletion {
-                Ok(())
-            } else {
-                out.write_all(&entry.to_bytes())
-                    .map_err(KeyIndexError::Write)
-            }
-        };
+        let mut write = |entry: Entry| entry.write_if_live(out).map_err(KeyIndexError::Write);
         let mut recent = self.recent_entries().into_iter().peekable();
         self.base.for_each(&mut |old| {
             while let Some(new) = recent.next_if(|new| new.hash < old.hash) {
@@ -155,10 +145,7 @@ impl<'f> KeyIndex<'f> {
             let changed = recent.next_if(|new| new.hash == old.hash);
             write(changed.unwrap_or(old))
         })?;
-        for new in recent {
-            write(new)?;
-        }
-        Ok(())
+        recent.try_for_each(write)
     }
 }
 

@@ -96,15 +96,18 @@ impl Entry {
         // No transaction has this many changes.
         let sub = u32::try_from(sub).unwrap_or(u32::MAX);
         let mut bytes = [0; ENTRY_BYTES];
-        let parts = [
-            &self.hash.to_le_bytes()[..],
-            &main.to_le_bytes(),
-            &sub.to_le_bytes(),
-        ];
-        for (slot, byte) in bytes.iter_mut().zip(parts.concat()) {
-            *slot = byte;
-        }
+        bytes[..8].copy_from_slice(&self.hash.to_le_bytes());
+        bytes[8..16].copy_from_slice(&main.to_le_bytes());
+        bytes[16..].copy_from_slice(&sub.to_le_bytes());
         bytes
+    }
+
+    /// Writes the entry to a base table, which omits deleted keys.
+    pub(crate) fn write_if_live(self, out: &mut dyn io::Write) -> io::Result<()> {
+        if self.newest.is_deletion {
+            return Ok(());
+        }
+        out.write_all(&self.to_bytes())
     }
 
     pub(crate) fn from_bytes(bytes: &[u8; ENTRY_BYTES]) -> Self {
@@ -129,7 +132,7 @@ impl Entry {
 pub struct KeyIndexTable<'f> {
     file: Box<dyn ReadAt + 'f>,
     pub(crate) header: Header,
-    entries: u64,
+    pub(crate) entries: u64,
 }
 
 impl<'f> KeyIndexTable<'f> {
@@ -144,10 +147,6 @@ impl<'f> KeyIndexTable<'f> {
             header: Header::from_bytes(&header).ok_or(KeyIndexError::Damaged)?,
             entries: entries_bytes / ENTRY_BYTES as u64,
         })
-    }
-
-    pub(crate) fn entries(&self) -> u64 {
-        self.entries
     }
 
     fn read(&self, first: u64, buf: &mut [u8]) -> io::Result<()> {

@@ -11,7 +11,7 @@
 
 use super::bucket_header::BucketRoot;
 use super::freelist::{self, Freelist};
-use super::page::{Element, Page, PageError, PageKind};
+use super::page::{Element, FLAG_META, Page, PageError};
 use super::page_bitmap::Bitmap;
 use super::{BoltFile, ElementValue, MAX_DEPTH, MAX_KEY_BYTES};
 use crate::file_access::report_progress;
@@ -43,22 +43,15 @@ pub struct BucketEntry<'a> {
     pub offset_bytes: u64,
 }
 
-/// Counts from the structural check.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TreeCheckStats {
-    /// Number of pages that the trees use, including overflow pages.
-    pub tree_pages: u64,
-    pub buckets: u64,
-}
-
 /// Checks the structure of `bolt` and passes its elements to `visitor`. Corruption is reported in
-/// `findings`, not as an error.
+/// `findings`, not as an error. Returns the number of pages that the trees use, including overflow
+/// pages.
 pub fn check(
     bolt: &BoltFile<'_>,
     visitor: &mut dyn BucketVisitor,
     findings: &mut Findings,
     progress: ProgressCallback<'_>,
-) -> Result<TreeCheckStats, FileAccessError> {
+) -> Result<u64, FileAccessError> {
     let mut walk = StructureWalker {
         bolt,
         findings,
@@ -67,21 +60,21 @@ pub fn check(
         stack: Vec::new(),
         buckets: Vec::new(),
         page_pool: Vec::new(),
-        report: TreeCheckStats::default(),
+        tree_pages: 0,
     };
     walk.check_meta_headers();
     walk.read_freelist()?;
     walk.enter_bucket(b"", BucketRoot::Page(bolt.meta.root), 0)?;
     while !walk.stack.is_empty() {
-        let before = walk.report.tree_pages;
+        let before = walk.tree_pages;
         walk.step(visitor)?;
-        let pages = walk.report.tree_pages - before;
+        let pages = walk.tree_pages - before;
         if pages > 0 {
             report_progress(progress, pages * u64::from(bolt.meta.page_size))?;
         }
     }
     walk.check_all_accounted_for();
-    Ok(walk.report)
+    Ok(walk.tree_pages)
 }
 
 struct StructureWalker<'w, 'f> {
@@ -92,7 +85,7 @@ struct StructureWalker<'w, 'f> {
     stack: Vec<Level>,
     buckets: Vec<OpenBucket>,
     page_pool: Vec<Page>,
-    report: TreeCheckStats,
+    tree_pages: u64,
 }
 
 /// A page on the path from the root to the current element.
@@ -119,20 +112,17 @@ struct OpenBucket {
     base: usize,
 }
 
-impl<'f> StructureWalker<'_, 'f> {
+impl StructureWalker<'_, '_> {
     fn check_meta_headers(&mut self) {
         for (page, meta) in (0..).zip(self.bolt.metas) {
             let Ok(meta) = meta else { continue };
-            const META: u16 = 0x04;
-            if meta.header_id != page || meta.header_flags != META {
-                self.findings.push(
-                    Finding::error(format!(
-                        "page header has ID {} and type {:#06x}, expected ID {page} and \
-                         type {META:#06x} (meta)",
-                        meta.header_id, meta.header_flags
-                    ))
-                    .on_page(page, self.bolt.page_offset(page)),
+            if meta.header_id != page || meta.header_flags != FLAG_META {
+                let problem = format!(
+                    "page header has ID {} and type {:#06x}, expected ID {page} and \
+                     type {FLAG_META:#06x} (meta)",
+                    meta.header_id, meta.header_flags
                 );
+                self.report_damage(page, problem);
             }
         }
     }
@@ -143,38 +133,25 @@ impl<'f> StructureWalker<'_, 'f> {
         let Some(page) = self.bolt.meta.freelist else {
             return Ok(());
         };
-        match freelist::read(self.bolt, page, self.findings) {
-            Ok(list) => {
-                for id in list.first_page..list.first_page + list.pages {
-                    self.visited.insert(id);
-                    if list.free.contains(id) {
-                        self.findings.push(
-                            Finding::error("free list page is itself listed as free")
-                                .on_page(id, self.bolt.page_offset(id)),
-                        );
-                    }
-                }
-                self.freelist = Some(list);
-                Ok(())
+        let read = freelist::read(self.bolt, page, self.findings);
+        let Some(list) = self.reported(page, read)? else {
+            return Ok(());
+        };
+        for id in page..page + list.pages {
+            self.visited.insert(id);
+            if list.free.contains(id) {
+                self.report_damage(id, "free list page is itself listed as free");
             }
-            Err(error) => self.report_error(page, error),
         }
-    }
-
-    /// Records corruption as a finding, and propagates I/O failures.
-    fn report_error(&mut self, page: u64, error: PageError) -> Result<(), FileAccessError> {
-        match error {
-            PageError::Failed(failure) => return Err(failure),
-            PageError::Damaged(problem) => self.report_damage(page, problem),
-        }
+        self.freelist = Some(list);
         Ok(())
     }
 
     fn report_damage(&mut self, page: u64, problem: impl std::fmt::Display) {
-        self.push(Finding::error(problem).on_page(page, self.bolt.page_offset(page)));
+        self.push(self.bolt.damage(page, problem));
     }
 
-    /// Returns `None` after recording corruption as a finding.
+    /// Returns `None` after recording corruption as a finding, and propagates I/O failures.
     fn reported<T>(
         &mut self,
         page: u64,
@@ -182,22 +159,21 @@ impl<'f> StructureWalker<'_, 'f> {
     ) -> Result<Option<T>, FileAccessError> {
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(error) => self.report_error(page, error).map(|()| None),
+            Err(PageError::Failed(failure)) => Err(failure),
+            Err(PageError::Damaged(problem)) => {
+                self.report_damage(page, problem);
+                Ok(None)
+            }
         }
     }
 
     fn push(&mut self, finding: Finding) {
-        let finding = match self.bucket_name() {
-            Some(name) => finding.in_bucket(name),
-            None => finding,
+        // The root bucket has no name.
+        let finding = match self.buckets.last() {
+            Some(bucket) if !bucket.name.is_empty() => finding.in_bucket(&bucket.name),
+            _ => finding,
         };
         self.findings.push(finding);
-    }
-
-    /// Returns the name of the innermost bucket, or `None` for the root bucket.
-    fn bucket_name(&self) -> Option<&[u8]> {
-        let bucket = self.buckets.last()?;
-        (!bucket.name.is_empty()).then_some(bucket.name.as_slice())
     }
 
     fn enter_bucket(
@@ -237,8 +213,8 @@ impl<'f> StructureWalker<'_, 'f> {
             return Ok(false);
         }
         let mut page = self.page_pool.pop().unwrap_or_default();
-        if let Err(error) = root.load(self.bolt, &mut page, host) {
-            self.report_error(id, error)?;
+        let loaded = root.load(self.bolt, &mut page, host);
+        if self.reported(id, loaded)?.is_none() {
             self.page_pool.push(page);
             return Ok(false);
         }
@@ -257,8 +233,8 @@ impl<'f> StructureWalker<'_, 'f> {
     }
 
     fn may_visit(&mut self, id: u64) -> Result<bool, FileAccessError> {
-        if let Err(error) = self.bolt.check_reference(id, self.stack.len()) {
-            self.report_error(id, error)?;
+        let checked = self.bolt.check_reference(id, self.stack.len());
+        if self.reported(id, checked)?.is_none() {
             return Ok(false);
         }
         if self.visited.contains(id) {
@@ -271,19 +247,16 @@ impl<'f> StructureWalker<'_, 'f> {
     /// Marks a page and its overflow pages as used.
     fn mark(&mut self, id: u64, overflow: u32) {
         for used in id..=id + u64::from(overflow) {
-            self.report.tree_pages += 1;
+            self.tree_pages += 1;
             if !self.visited.insert(used) {
                 let problem =
                     format!("overflow page belonging to page {id} is also used elsewhere");
                 self.report_damage(used, problem);
             }
-            if self
-                .freelist
-                .as_ref()
-                .is_some_and(|list| list.free.contains(used))
+            if let Some(list) = &self.freelist
+                && list.free.contains(used)
             {
-                let problem = "page is in use but is also listed as free";
-                self.report_damage(used, problem);
+                self.report_damage(used, "page is in use but is also listed as free");
             }
         }
     }
@@ -293,17 +266,16 @@ impl<'f> StructureWalker<'_, 'f> {
         let (Some(level), Some(bucket)) = (self.stack.last(), self.buckets.last_mut()) else {
             return;
         };
-        if level.page.kind != Some(PageKind::Leaf) {
+        if level.page.is_branch {
             return;
         }
         let depth = depth - bucket.base;
         let expected = *bucket.leaf_depth.get_or_insert(depth);
         if depth != expected {
-            let offset = self.bolt.page_offset(id);
             let problem = format!(
                 "leaf page is at depth {depth}, but the other leaves are at depth {expected}"
             );
-            self.push(Finding::error(problem).as_warning().on_page(id, offset));
+            self.push(self.bolt.damage(id, problem).as_warning());
         }
     }
 
@@ -319,7 +291,7 @@ impl<'f> StructureWalker<'_, 'f> {
             self.page_pool.push(level.page);
             return Ok(());
         }
-        if level.page.kind == Some(PageKind::Branch) {
+        if level.page.is_branch {
             return self.step_branch(level);
         }
         // A leaf page without nested buckets is checked in one step.
@@ -391,27 +363,22 @@ impl<'f> StructureWalker<'_, 'f> {
             None
         };
         match (bucket_depth, &root) {
-            (1, Some(_)) => {
-                self.report.buckets += 1;
-                visitor.bucket(key);
-            }
+            (1, Some(_)) => visitor.bucket(key),
             (1, None) => {
                 let problem = format!("element {index}: expected a bucket, found a value");
                 self.push(Finding::error(problem).on_page(id, element.key_at));
             }
             (2, _) => {
-                let entry = BucketEntry {
+                if element.is_bucket {
+                    value = ElementValue::from_slice(b"");
+                }
+                visitor.entry(BucketEntry {
                     key,
-                    is_bucket: root.is_some(),
-                    value: if root.is_some() {
-                        ElementValue::from_slice(b"")
-                    } else {
-                        value
-                    },
+                    is_bucket: element.is_bucket,
+                    value,
                     page: id,
                     offset_bytes: element.key_at,
-                };
-                visitor.entry(entry)?;
+                })?;
             }
             _ => {}
         }
@@ -447,13 +414,10 @@ impl<'f> StructureWalker<'_, 'f> {
         };
         // The first key of a page may equal its key in the parent page.
         let may_equal = bucket.may_equal && index == 0;
-        let unordered = match key.cmp(bucket.bound.as_slice()) {
-            std::cmp::Ordering::Greater => false,
-            std::cmp::Ordering::Equal => !may_equal,
-            std::cmp::Ordering::Less => true,
-        };
+        let order = key.cmp(bucket.bound.as_slice());
+        let unordered = order.is_lt() || order.is_eq() && !may_equal;
         // bbolt keeps the two keys equal, and relies on that to locate a modified page.
-        let differs_from_parent = may_equal && key > bucket.bound.as_slice();
+        let differs_from_parent = may_equal && order.is_gt();
         bucket.may_equal = false;
         if !unordered {
             bucket.bound.clear();
@@ -468,11 +432,10 @@ impl<'f> StructureWalker<'_, 'f> {
                 "element {index}: key is greater than the corresponding key in the parent page"
             ))
         } else if key.len() > MAX_KEY_BYTES as usize {
-            Finding::error(format!(
+            Finding::warning(format!(
                 "element {index}: key is {} bytes, expected at most {MAX_KEY_BYTES}",
                 key.len()
             ))
-            .as_warning()
         } else {
             return;
         };
@@ -487,10 +450,8 @@ impl<'f> StructureWalker<'_, 'f> {
         };
         for page in 2..self.bolt.meta.high_water_mark {
             if !self.visited.contains(page) && !list.free.contains(page) {
-                self.findings.push(
-                    Finding::error("page is unreachable but is not listed as free")
-                        .on_page(page, self.bolt.page_offset(page)),
-                );
+                let problem = "page is unreachable but is not listed as free";
+                self.findings.push(self.bolt.damage(page, problem));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Iterates over a bucket's elements in key order.
 
 use super::bucket_header::BucketRoot;
-use super::page::{Element, Page, PageError, PageKind};
+use super::page::{Element, Page, PageError};
 use super::{BoltFile, ElementValue};
 use crate::FileAccessError;
 use crate::finding::Finding;
@@ -99,6 +99,12 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
         self.descend(key, false)
     }
 
+    /// Returns the element with exactly this key, and moves past it.
+    pub fn find(&mut self, key: &[u8]) -> Result<Option<CursorItem<'_>>, CursorError> {
+        self.seek(key)?;
+        Ok(self.next()?.filter(|item| item.key == key))
+    }
+
     /// Moves to the last element whose key is less than `key`, or else to the first element.
     pub fn seek_before(&mut self, key: &[u8]) -> Result<(), CursorError> {
         self.descend(key, true)?;
@@ -139,7 +145,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
                     .extend(self.stack.pop().map(|level| level.page));
                 continue;
             }
-            if level.page.kind == Some(PageKind::Leaf) {
+            if !level.page.is_branch {
                 break;
             }
             let (id, start) = (level.page.id, level.page.start);
@@ -195,7 +201,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
     ) -> Result<(u64, Option<u64>), PageError> {
         // Find the first key that is at least `key` or, on a branch without `is_before`, greater
         // than `key`.
-        let branch = page.kind == Some(PageKind::Branch);
+        let branch = page.is_branch;
         let (mut low, mut high) = (0, page.count);
         while low < high {
             let middle = low + (high - low) / 2;

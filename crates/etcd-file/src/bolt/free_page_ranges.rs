@@ -2,13 +2,12 @@
 
 use super::bucket_header::BucketRoot;
 use super::meta::PAGE_HEADER_BYTES;
-use super::page::{ELEMENT_BYTES, FLAG_LEAF, Page, PageError, PageHeader, PageKind};
+use super::page::{ELEMENT_BYTES, FLAG_LEAF, Page, PageError, PageHeader};
 use super::page_bitmap::Bitmap;
 use super::{BoltFile, ByteOrder, CursorError, MAX_DEPTH};
 use crate::FileAccessError;
 use std::ops::Range;
 
-const HEADER_BYTES: usize = 16;
 const READ_BYTES: u64 = 1 << 20;
 
 /// Returns the byte ranges of blocks of size `block_bytes` that hold no page in use. Adjacent
@@ -50,7 +49,7 @@ fn find_unused(
     used.mark(0, 2 * page_size);
     if let Some(id) = bolt.meta.freelist {
         let start = bolt.page_offset(id);
-        let mut header = [0; HEADER_BYTES];
+        let mut header = [0; PAGE_HEADER_BYTES];
         bolt.read_at(&mut header, start)?;
         let header = PageHeader::parse(bolt.meta.byte_order, &header);
         let pages = header.map_or(0, |header| u64::from(header.overflow)) + 1;
@@ -87,42 +86,37 @@ impl UsedBlocks<'_, '_> {
     /// Walks the trees of all buckets.
     fn walk(&mut self) -> Result<(), CursorError> {
         let bolt = self.bolt;
-        // For each page on the path, a stack of its unvisited children.
-        let mut stack: Vec<Vec<BucketRoot>> = vec![vec![BucketRoot::Page(bolt.meta.root)]];
-        let mut hosts: Vec<u64> = vec![0];
+        // Each page on the path, with a stack of its unvisited children.
+        let mut stack = vec![(0, vec![BucketRoot::Page(bolt.meta.root)])];
         let mut page = Page::default();
-        while let Some(children) = stack.last_mut() {
-            let Some(child) = children.pop() else {
+        while let Some((host, children)) = stack.last_mut() {
+            let (host, Some(child)) = (*host, children.pop()) else {
                 stack.pop();
-                hosts.pop();
                 continue;
             };
-            let host = hosts.last().copied().unwrap_or_default();
             let id = child.page_id(host);
             let on_page = |error| CursorError::from_page_error(id, bolt.page_offset(id), error);
             let damaged = |problem: &str| on_page(PageError::Damaged(problem.into()));
             if stack.len() > MAX_DEPTH {
                 return Err(damaged("tree is too deep"));
             }
-            if let BucketRoot::Page(id) = child
-                && (!(2..bolt.meta.high_water_mark).contains(&id) || !self.visited.insert(id))
-            {
-                return Err(damaged(
-                    "page is out of range or is referenced more than once",
-                ));
-            }
-            if let BucketRoot::Page(id) = child
-                && let Some(pages) = self.leaves.pages(id)
-            {
-                self.mark(bolt.page_offset(id), bolt.page_offset(id + pages));
-                continue;
+            if let BucketRoot::Page(id) = child {
+                if !(2..bolt.meta.high_water_mark).contains(&id) || !self.visited.insert(id) {
+                    return Err(damaged(
+                        "page is out of range or is referenced more than once",
+                    ));
+                }
+                if let Some(pages) = self.leaves.pages(id) {
+                    self.mark(bolt.page_offset(id), bolt.page_offset(id + pages));
+                    continue;
+                }
             }
             child.load(bolt, &mut page, host).map_err(on_page)?;
             self.mark(page.start, page.end);
             let mut subtrees = Vec::new();
             for index in 0..page.count {
                 let element = page.element(bolt, index).map_err(on_page)?;
-                if page.kind == Some(PageKind::Branch) {
+                if page.is_branch {
                     subtrees.push(BucketRoot::Page(element.child));
                 } else if element.is_bucket {
                     let (_, mut value) = page.key_and_value(bolt, &element).map_err(on_page)?;
@@ -131,8 +125,7 @@ impl UsedBlocks<'_, '_> {
             }
             if !subtrees.is_empty() {
                 subtrees.reverse();
-                stack.push(subtrees);
-                hosts.push(id);
+                stack.push((id, subtrees));
             }
         }
         Ok(())

@@ -3,17 +3,16 @@
 use super::BoltFile;
 use super::page::{FLAG_FREELIST, PageError, PageHeader, flags_name};
 use super::page_bitmap::Bitmap;
-use crate::finding::{Finding, Findings};
+use crate::finding::Findings;
 
 /// The header count that means that the real count is too large and precedes the IDs instead.
 const EXTENDED_COUNT: u16 = 0xFFFF;
 const HEADER_BYTES: u64 = 16;
 const ID_BYTES: u64 = 8;
 
-/// The free pages of a file, and the pages that hold the list itself.
+/// The free pages of a file, and the number of pages that hold the list itself.
 pub(crate) struct Freelist {
     pub(crate) free: Bitmap,
-    pub(crate) first_page: u64,
     pub(crate) pages: u64,
 }
 
@@ -37,13 +36,7 @@ pub(crate) fn read(
             flags_name(header.flags)
         )));
     }
-    let pages = u64::from(header.overflow) + 1;
-    if page + pages > meta.high_water_mark {
-        return Err(PageError::Damaged(format!(
-            "overflow pages (count {}) extend past the high-water mark {}",
-            header.overflow, meta.high_water_mark
-        )));
-    }
+    let pages = header.pages(bolt)?;
     let (count, ids_at) = match header.count {
         EXTENDED_COUNT => (
             meta.byte_order
@@ -72,9 +65,7 @@ pub(crate) fn read(
         bolt.read_at(bytes, ids_at + done * ID_BYTES)?;
         for raw in bytes.chunks_exact(ID_BYTES as usize) {
             let id = meta.byte_order.u64_at(raw, 0).ok_or_else(truncated)?;
-            let mut report = |problem: String| {
-                findings.push(Finding::error(problem).on_page(id, bolt.page_offset(id)));
-            };
+            let mut report = |problem: String| findings.push(bolt.damage(id, problem));
             if !(2..meta.high_water_mark).contains(&id) {
                 report(format!(
                     "free list entry is out of range: must be at least 2 and below the \
@@ -92,9 +83,5 @@ pub(crate) fn read(
         }
         done += ids;
     }
-    Ok(Freelist {
-        free,
-        first_page: page,
-        pages,
-    })
+    Ok(Freelist { free, pages })
 }

@@ -62,29 +62,23 @@ pub enum MetaPageError {
 impl MetaPage {
     /// Parses a meta from the first 80 bytes of its page.
     pub fn parse(page: &[u8]) -> Result<MetaPage, MetaPageError> {
-        let meta = page
-            .get(PAGE_HEADER_BYTES..META_END)
-            .ok_or(MetaPageError::Truncated)?;
-        let found = ByteOrder::Little
-            .u32_at(meta, 0)
-            .ok_or(MetaPageError::Truncated)?;
+        use MetaPageError::Truncated;
+        let meta = page.get(PAGE_HEADER_BYTES..META_END).ok_or(Truncated)?;
+        let found = ByteOrder::Little.u32_at(meta, 0).ok_or(Truncated)?;
         let byte_order = match found {
             MAGIC => ByteOrder::Little,
             _ if found == MAGIC.swap_bytes() => ByteOrder::Big,
             _ => return Err(MetaPageError::Magic { found }),
         };
-        let u32_at = |at| byte_order.u32_at(meta, at).ok_or(MetaPageError::Truncated);
-        let u64_at = |at| byte_order.u64_at(meta, at).ok_or(MetaPageError::Truncated);
+        let u32_at = |at| byte_order.u32_at(meta, at).ok_or(Truncated);
+        let u64_at = |at| byte_order.u64_at(meta, at).ok_or(Truncated);
 
         let version = u32_at(4)?;
         if version != VERSION {
             return Err(MetaPageError::Version { found: version });
         }
         let found = u64_at(CHECKSUMMED_BYTES)?;
-        let expected = fnv1a_64(
-            meta.get(..CHECKSUMMED_BYTES)
-                .ok_or(MetaPageError::Truncated)?,
-        );
+        let expected = fnv1a_64(meta.get(..CHECKSUMMED_BYTES).ok_or(Truncated)?);
         if found != expected {
             return Err(MetaPageError::Checksum { expected, found });
         }
@@ -100,8 +94,8 @@ impl MetaPage {
             freelist: (freelist != NO_FREELIST).then_some(freelist),
             high_water_mark: u64_at(40)?,
             txid: u64_at(48)?,
-            header_id: byte_order.u64_at(page, 0).ok_or(MetaPageError::Truncated)?,
-            header_flags: byte_order.u16_at(page, 8).ok_or(MetaPageError::Truncated)?,
+            header_id: byte_order.u64_at(page, 0).ok_or(Truncated)?,
+            header_flags: byte_order.u16_at(page, 8).ok_or(Truncated)?,
         })
     }
 

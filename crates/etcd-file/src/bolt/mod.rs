@@ -4,12 +4,6 @@
 //! B+tree of buckets; a transaction writes its modified pages to free space and then writes one
 //! meta. Integers use the byte order of the machine that wrote the file (etcd-io/bbolt:
 //! `internal/common/{page,meta,bucket,inode}.go`, `db.go`, `tx_check.go`).
-//!
-//! - `open`, `meta`, `page`, `bucket_header`, `freelist`: the file format.
-//! - `cursor`: iteration in key order.
-//! - `check`: the structural check.
-//! - `free_page_ranges`: blocks that hold only free pages.
-//! - `rewrite`: new pages for a modified database.
 
 mod bucket_header;
 mod byte_order;
@@ -20,11 +14,11 @@ mod freelist;
 mod meta;
 mod open;
 mod page;
-mod page_bitmap;
+pub(crate) mod page_bitmap;
 mod rewrite;
 
 pub use byte_order::ByteOrder;
-pub use check::{BucketEntry, BucketVisitor, TreeCheckStats, check};
+pub use check::{BucketEntry, BucketVisitor, check};
 pub use cursor::{Cursor, CursorError};
 pub use free_page_ranges::{unused_blocks, unused_blocks_sequential};
 pub use meta::{MetaPage, MetaPageError};

@@ -3,6 +3,7 @@
 
 use super::meta::META_END;
 use super::{MetaPage, MetaPageError};
+use crate::finding::Finding;
 use crate::{FileAccessError, ReadAt};
 
 /// Longest key that bbolt accepts, in bytes.
@@ -15,6 +16,8 @@ pub const MAX_DEPTH: usize = 64;
 /// this is 256 GiB, 32 times the largest database that etcd recommends.
 pub const MAX_PAGES: u64 = 1 << 26;
 
+type ParsedMeta = Result<MetaPage, MetaPageError>;
+
 /// A bbolt file whose tree can be walked.
 pub struct BoltFile<'a> {
     pub(crate) file: &'a dyn ReadAt,
@@ -22,7 +25,7 @@ pub struct BoltFile<'a> {
     /// The valid meta with the higher transaction ID.
     pub(crate) meta: MetaPage,
     /// The results of parsing pages 0 and 1.
-    pub(crate) metas: [Result<MetaPage, MetaPageError>; 2],
+    pub(crate) metas: [ParsedMeta; 2],
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -76,10 +79,7 @@ impl<'a> BoltFile<'a> {
         }
         let first = read_meta(file, size_bytes, 0)?;
         let second = match first {
-            Ok(meta) => check_meta_offset(
-                read_meta(file, size_bytes, u64::from(meta.page_size))?,
-                u64::from(meta.page_size),
-            ),
+            Ok(meta) => read_second_meta(file, size_bytes, meta.page_size.into())?,
             Err(_) => find_second_meta(file, size_bytes)?,
         };
         let second = match (first, second) {
@@ -127,6 +127,11 @@ impl<'a> BoltFile<'a> {
         page.saturating_mul(u64::from(self.meta.page_size))
     }
 
+    /// Creates an error finding at the start of a page.
+    pub(crate) fn damage(&self, page: u64, problem: impl std::fmt::Display) -> Finding {
+        Finding::error(problem).on_page(page, self.page_offset(page))
+    }
+
     fn validate_meta(&self) -> Result<(), BoltOpenError> {
         let MetaPage {
             high_water_mark,
@@ -168,7 +173,7 @@ fn read_meta(
     file: &dyn ReadAt,
     size_bytes: u64,
     offset_bytes: u64,
-) -> Result<Result<MetaPage, MetaPageError>, BoltOpenError> {
+) -> Result<ParsedMeta, BoltOpenError> {
     if offset_bytes + META_END as u64 > size_bytes {
         return Ok(Err(MetaPageError::Truncated));
     }
@@ -178,31 +183,27 @@ fn read_meta(
     Ok(MetaPage::parse(&page))
 }
 
-/// Rejects a meta whose offset does not match its page size. Such a copy is part of a value or
-/// stale data.
-fn check_meta_offset(
-    meta: Result<MetaPage, MetaPageError>,
-    page_size: u64,
-) -> Result<MetaPage, MetaPageError> {
-    match meta {
-        Ok(meta) if u64::from(meta.page_size) != page_size => {
-            Err(MetaPageError::PageSizeMismatch {
-                expected: page_size,
-                found: meta.page_size,
-            })
+/// Reads page 1, rejecting a meta whose offset does not match its page size. Such a copy is part of
+/// a value or stale data.
+fn read_second_meta(
+    file: &dyn ReadAt,
+    size_bytes: u64,
+    expected: u64,
+) -> Result<ParsedMeta, BoltOpenError> {
+    Ok(match read_meta(file, size_bytes, expected)? {
+        Ok(meta) if u64::from(meta.page_size) != expected => {
+            let found = meta.page_size;
+            Err(MetaPageError::PageSizeMismatch { expected, found })
         }
         other => other,
-    }
+    })
 }
 
 /// Searches every possible offset for page 1, since the page size is unknown without page 0.
-fn find_second_meta(
-    file: &dyn ReadAt,
-    size_bytes: u64,
-) -> Result<Result<MetaPage, MetaPageError>, BoltOpenError> {
+fn find_second_meta(file: &dyn ReadAt, size_bytes: u64) -> Result<ParsedMeta, BoltOpenError> {
     let mut reported = MetaPageError::Truncated;
     for page_size in (10..=24).map(|bits| 1u64 << bits) {
-        match check_meta_offset(read_meta(file, size_bytes, page_size)?, page_size) {
+        match read_second_meta(file, size_bytes, page_size)? {
             Ok(meta) => return Ok(Ok(meta)),
             // A corrupt meta is a more specific problem than an offset without any meta.
             Err(problem @ (MetaPageError::Checksum { .. } | MetaPageError::Version { .. })) => {

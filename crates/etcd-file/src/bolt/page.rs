@@ -6,6 +6,7 @@
 use super::meta::PAGE_HEADER_BYTES;
 use super::{BoltFile, ByteOrder, MAX_DEPTH, MAX_KEY_BYTES};
 use crate::{FileAccessError, ReadAt};
+use std::ops::Range;
 
 pub(crate) const FLAG_BRANCH: u16 = 0x01;
 pub(crate) const FLAG_LEAF: u16 = 0x02;
@@ -57,10 +58,6 @@ impl Window {
         at >= self.start && at + len <= self.start + self.valid_bytes
     }
 
-    fn invalidate(&mut self) {
-        self.valid_bytes = 0;
-    }
-
     /// Reads at least `len` bytes, and up to one window ahead but not past `end`.
     fn fill(
         &mut self,
@@ -103,12 +100,6 @@ impl Window {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PageKind {
-    Branch,
-    Leaf,
-}
-
 /// The header in front of each logical page.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PageHeader {
@@ -126,6 +117,18 @@ impl PageHeader {
             count: order.u16_at(bytes, 10)?,
             overflow: order.u32_at(bytes, 12)?,
         })
+    }
+
+    /// Returns the length in pages. The caller must have checked the page ID.
+    pub(crate) fn pages(self, bolt: &BoltFile<'_>) -> Result<u64, PageError> {
+        let pages = u64::from(self.overflow) + 1;
+        if self.id + pages > bolt.meta.high_water_mark {
+            return Err(PageError::Damaged(format!(
+                "overflow pages (count {}) extend past the high-water mark {}",
+                self.overflow, bolt.meta.high_water_mark
+            )));
+        }
+        Ok(pages)
     }
 }
 
@@ -170,7 +173,7 @@ pub(crate) struct Page {
     pub(crate) start: u64,
     /// Offset in the file where the last overflow page ends.
     pub(crate) end: u64,
-    pub(crate) kind: Option<PageKind>,
+    pub(crate) is_branch: bool,
     pub(crate) count: u64,
     pub(crate) overflow: u32,
     /// Whether this is the page of an inline bucket, which is inside a value of another page.
@@ -186,21 +189,14 @@ impl Page {
     pub(crate) fn load(&mut self, bolt: &BoltFile<'_>, id: u64) -> Result<(), PageError> {
         let page_size = u64::from(bolt.meta.page_size);
         let start = bolt.page_offset(id);
-        self.begin(bolt, start, start + page_size)?;
-        let header = self.header(bolt)?;
+        let header = self.read_header(bolt, start, start + page_size)?;
         if header.id != id {
             return Err(PageError::Damaged(format!(
                 "page header has the wrong page ID ({})",
                 header.id
             )));
         }
-        let pages = u64::from(header.overflow) + 1;
-        if id + pages > bolt.meta.high_water_mark {
-            return Err(PageError::Damaged(format!(
-                "overflow pages (count {}) extend past the high-water mark {}",
-                header.overflow, bolt.meta.high_water_mark
-            )));
-        }
+        let pages = header.pages(bolt)?;
         self.id = id;
         self.inline = false;
         self.apply_header(header, start + pages * page_size)
@@ -221,8 +217,7 @@ impl Page {
                 end - start
             )));
         }
-        self.begin(bolt, start, end)?;
-        let header = self.header(bolt)?;
+        let header = self.read_header(bolt, start, end)?;
         if header.id != 0 || header.flags != FLAG_LEAF || header.overflow != 0 {
             return Err(PageError::Damaged(format!(
                 "inline bucket page has ID {}, type {} and overflow {}, expected a leaf \
@@ -237,32 +232,31 @@ impl Page {
         self.apply_header(header, end)
     }
 
-    fn begin(&mut self, bolt: &BoltFile<'_>, start: u64, end: u64) -> Result<(), PageError> {
+    fn read_header(
+        &mut self,
+        bolt: &BoltFile<'_>,
+        start: u64,
+        end: u64,
+    ) -> Result<PageHeader, PageError> {
         self.start = start;
-        self.key.invalidate();
-        self.value.invalidate();
-        Ok(self
+        for window in [&mut self.head, &mut self.key, &mut self.value] {
+            window.valid_bytes = 0;
+        }
+        let bytes = self
             .head
-            .fill(bolt.file, start, PAGE_HEADER_BYTES as u64, end)?)
-    }
-
-    fn header(&self, bolt: &BoltFile<'_>) -> Result<PageHeader, PageError> {
-        let bytes = self.head.slice(self.start, PAGE_HEADER_BYTES as u64);
+            .get(bolt.file, start, PAGE_HEADER_BYTES as u64, end)?;
         PageHeader::parse(bolt.meta.byte_order, bytes)
             .ok_or_else(|| PageError::Damaged("page header is truncated".into()))
     }
 
     fn apply_header(&mut self, header: PageHeader, end: u64) -> Result<(), PageError> {
-        self.kind = match header.flags {
-            FLAG_BRANCH => Some(PageKind::Branch),
-            FLAG_LEAF => Some(PageKind::Leaf),
-            flags => {
-                return Err(PageError::Damaged(format!(
-                    "page type is {}, expected branch or leaf",
-                    flags_name(flags)
-                )));
-            }
-        };
+        if !matches!(header.flags, FLAG_BRANCH | FLAG_LEAF) {
+            return Err(PageError::Damaged(format!(
+                "page type is {}, expected branch or leaf",
+                flags_name(header.flags)
+            )));
+        }
+        self.is_branch = header.flags == FLAG_BRANCH;
         self.end = end;
         self.count = u64::from(header.count);
         self.overflow = header.overflow;
@@ -273,7 +267,7 @@ impl Page {
                 end - self.start
             )));
         }
-        if self.kind == Some(PageKind::Branch) && self.count == 0 {
+        if self.is_branch && self.count == 0 {
             return Err(PageError::Damaged("branch page has no children".into()));
         }
         Ok(())
@@ -294,12 +288,11 @@ impl Page {
         let at = self.start + PAGE_HEADER_BYTES as u64 + index * ELEMENT_BYTES;
         let raw = self.head.get(bolt.file, at, ELEMENT_BYTES, self.end)?;
         let u32_at = |offset| order.u32_at(raw, offset).unwrap_or_default();
-        let (flags, pos, key_bytes, value_bytes, child) = match self.kind {
-            Some(PageKind::Branch) => {
-                let child = order.u64_at(raw, 8).unwrap_or_default();
-                (0, u32_at(0), u32_at(4), 0, child)
-            }
-            _ => (u32_at(0), u32_at(4), u32_at(8), u32_at(12), 0),
+        let (flags, pos, key_bytes, value_bytes, child) = if self.is_branch {
+            let child = order.u64_at(raw, 8).unwrap_or_default();
+            (0, u32_at(0), u32_at(4), 0, child)
+        } else {
+            (u32_at(0), u32_at(4), u32_at(8), u32_at(12), 0)
         };
         let element = Element {
             key_at: at + u64::from(pos),
@@ -435,12 +428,19 @@ impl<'a> ElementValue<'a> {
     }
 
     /// Copies a range of the value. The caller must limit its length.
-    pub fn read_range(&mut self, range: std::ops::Range<u64>) -> Result<Vec<u8>, FileAccessError> {
+    pub fn read_range(&mut self, range: Range<u64>) -> Result<Vec<u8>, FileAccessError> {
         let mut bytes = Vec::with_capacity(range.end.saturating_sub(range.start) as usize);
-        self.for_each_chunk(range.start, range.end, |chunk| {
-            bytes.extend_from_slice(chunk)
-        })?;
+        self.append_to(&mut bytes, range)?;
         Ok(bytes)
+    }
+
+    /// Appends a range of the value to `out`. The caller must limit its length.
+    pub fn append_to(
+        &mut self,
+        out: &mut Vec<u8>,
+        range: Range<u64>,
+    ) -> Result<(), FileAccessError> {
+        self.for_each_chunk(range.start, range.end, |chunk| out.extend_from_slice(chunk))
     }
 
     /// Copies the whole value. The caller must limit its length.

@@ -1,6 +1,7 @@
 //! Stores a set of pages as one bit per page.
 
-/// A set of page numbers below a fixed bound.
+/// A set of page or record numbers below a fixed bound.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Bitmap {
     words: Vec<u64>,
 }

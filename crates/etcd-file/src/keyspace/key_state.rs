@@ -1,7 +1,7 @@
 //! Defines the newest state of a key and its encoding in scratch files.
 
 use crate::FileAccessError;
-use crate::mvcc::{KeyHash, Revision};
+use crate::mvcc::{KeyHash, KeyValue, Revision, RevisionKey};
 use std::io;
 
 /// The longest key that can be compared. Kubernetes keys are under 1 KiB.
@@ -30,6 +30,21 @@ pub struct KeyMetadata {
 }
 
 impl KeyMetadata {
+    /// Describes a record, without a fingerprint or label.
+    pub(super) fn new(key: Vec<u8>, record_key: RevisionKey, record: &KeyValue) -> Self {
+        KeyMetadata {
+            key,
+            mod_revision: record_key.revision,
+            create_revision: record.create_revision,
+            version: record.version,
+            lease: record.lease,
+            value_bytes: record.value.end - record.value.start,
+            fingerprint: KeyHash { high: 0, low: 0 },
+            label: 0,
+            is_deleted: record_key.tombstone,
+        }
+    }
+
     /// Encodes every field except the key.
     pub(super) fn encode_numbers(&self) -> Vec<u8> {
         let numbers: [u64; NUMBERS] = [
@@ -46,7 +61,7 @@ impl KeyMetadata {
         numbers.map(u64::to_le_bytes).concat()
     }
 
-    /// Decodes a record written by [`encode`].
+    /// Decodes a record: the key's length, the key, and the output of `encode_numbers`.
     pub(super) fn decode(record: &[u8]) -> Result<Self, FileAccessError> {
         let key = encoded_key(record);
         let fixed = record.get(KEY_LENGTH_BYTES + key.len()..);
@@ -94,13 +109,6 @@ impl KeyMetadata {
     pub(super) fn has_same_value(&self, other: &Self) -> bool {
         self.value_bytes == other.value_bytes && self.fingerprint == other.fingerprint
     }
-}
-
-/// Appends an encoded record to `out`.
-pub(super) fn encode(key: &[u8], numbers: &[u8], out: &mut Vec<u8>) {
-    out.extend((key.len() as u32).to_le_bytes());
-    out.extend(key);
-    out.extend(numbers);
 }
 
 /// Returns whether the output of `encode_numbers` describes a tombstone.

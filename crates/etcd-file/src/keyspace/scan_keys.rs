@@ -3,10 +3,13 @@
 use super::error::KeyspaceError;
 use super::key_state::{KeyMetadata, MAX_KEY_BYTES};
 use super::sorted_keys_file::{KeySorter, SortedKeys};
-use crate::bolt::{BoltFile, ElementValue};
+use crate::bolt::BoltFile;
 use crate::keyspace::value_fingerprints::{PREFIX_BYTES, ValueFingerprinter};
-use crate::mvcc::{KeyHash, KeyValue, Revision, RevisionKey, decode_record, for_each_record};
+use crate::mvcc::{decode_record, for_each_record};
 use crate::{FileAccessError, ProgressCallback, ReadAhead, ReadAt, ScratchFileFactory};
+
+/// [`select`] skips longer keys. Kubernetes keys are under 1 KiB.
+const MAX_SELECTED_KEY_BYTES: u64 = 4096;
 
 /// Reads a database's live keys and fingerprints their values.
 pub fn read(
@@ -20,56 +23,24 @@ pub fn read(
     let mut sorter = KeySorter::new(scratch);
     for_each_record(bolt, i64::MAX, progress, |key, _, value| {
         let record = decode_record(&key, value)?;
-        let user_key = user_key(value, &record, key.revision)?;
-        let state = to_key_state(&key, &record, user_key, value, fingerprints)?;
+        let found_bytes = record.key.end - record.key.start;
+        if found_bytes > MAX_KEY_BYTES as u64 {
+            return Err(KeyspaceError::LongKey {
+                revision: key.revision,
+                found_bytes,
+            });
+        }
+        let mut state = KeyMetadata::new(value.read_range(record.key.clone())?, key, &record);
+        let (at, end) = (record.value.start, record.value.end);
+        state.fingerprint = fingerprints.fingerprint(value, at, end)?;
+        state.label = fingerprints.intern_label(value.chunk(at, (end - at).min(PREFIX_BYTES))?);
         Ok::<_, KeyspaceError>(sorter.push(&state)?)
     })?;
     Ok(sorter.finish()?)
 }
 
-fn user_key(
-    value: &mut ElementValue<'_>,
-    record: &KeyValue,
-    revision: Revision,
-) -> Result<Vec<u8>, KeyspaceError> {
-    let found_bytes = record.key.end - record.key.start;
-    if found_bytes > MAX_KEY_BYTES as u64 {
-        return Err(KeyspaceError::LongKey {
-            revision,
-            found_bytes,
-        });
-    }
-    Ok(value.read_range(record.key.clone())?)
-}
-
-fn to_key_state(
-    record_key: &RevisionKey,
-    record: &KeyValue,
-    key: Vec<u8>,
-    value: &mut ElementValue<'_>,
-    fingerprints: &mut ValueFingerprinter,
-) -> Result<KeyMetadata, FileAccessError> {
-    let (at, end) = (record.value.start, record.value.end);
-    let fingerprint = fingerprints.fingerprint(value, at, end)?;
-    let prefix = value.chunk(at, (end - at).min(PREFIX_BYTES))?;
-    Ok(KeyMetadata {
-        key,
-        mod_revision: record_key.revision,
-        create_revision: record.create_revision,
-        version: record.version,
-        lease: record.lease,
-        value_bytes: end - at,
-        fingerprint,
-        label: fingerprints.intern_label(prefix),
-        is_deleted: record_key.tombstone,
-    })
-}
-
-/// Longer keys are skipped. Kubernetes keys are under 1 KiB.
-const MAX_SELECTED_KEY_BYTES: u64 = 4096;
-
 /// Reads the live keys that match `is_wanted`. Skips values, so it is much faster than
-/// [`super::read`].
+/// [`read`].
 pub fn select(
     database: &dyn ReadAt,
     is_wanted: &dyn Fn(&[u8]) -> bool,
@@ -89,17 +60,7 @@ pub fn select(
         if !is_wanted(key) {
             return Ok(());
         }
-        let state = KeyMetadata {
-            key: key.to_vec(),
-            mod_revision: record_key.revision,
-            create_revision: record.create_revision,
-            version: record.version,
-            lease: record.lease,
-            value_bytes: record.value.end - record.value.start,
-            fingerprint: KeyHash { high: 0, low: 0 },
-            label: 0,
-            is_deleted: record_key.tombstone,
-        };
+        let state = KeyMetadata::new(key.to_vec(), record_key, &record);
         Ok(sorter.push(&state)?)
     })?;
     Ok(sorter.finish()?)

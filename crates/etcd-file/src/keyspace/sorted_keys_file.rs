@@ -2,8 +2,8 @@
 //! allows binary search.
 
 use super::key_state::{
-    KEY_LENGTH_BYTES, KeyMetadata, MAX_KEY_BYTES, corrupt_scratch_error, encode, encoded_key,
-    is_deleted, split_first,
+    KEY_LENGTH_BYTES, KeyMetadata, MAX_KEY_BYTES, corrupt_scratch_error, encoded_key, is_deleted,
+    split_first,
 };
 use crate::external_sort::ExternalSorter;
 use crate::{FileAccessError, ScratchFileFactory, ScratchStorage};
@@ -17,28 +17,20 @@ pub struct SortedKeys {
     blocks: u64,
 }
 
-pub(super) struct SortedWriter {
+struct SortedWriter {
     sorted: SortedKeys,
     block: Vec<u8>,
 }
 
 impl SortedWriter {
-    pub(super) fn new(scratch: &dyn ScratchFileFactory) -> Result<Self, FileAccessError> {
-        Ok(SortedWriter {
-            sorted: SortedKeys {
-                file: scratch.create().map_err(FileAccessError::scratch)?,
-                blocks: 0,
-            },
-            block: vec![0; USED_BYTES],
-        })
-    }
-
     /// Appends a record, whose key must be greater than the previous one.
-    pub(super) fn push(&mut self, key: &[u8], numbers: &[u8]) -> Result<(), FileAccessError> {
+    fn push(&mut self, key: &[u8], numbers: &[u8]) -> Result<(), FileAccessError> {
         if self.block.len() + KEY_LENGTH_BYTES + key.len() + numbers.len() > BLOCK_BYTES {
             self.flush()?;
         }
-        encode(key, numbers, &mut self.block);
+        self.block.extend((key.len() as u32).to_le_bytes());
+        self.block.extend(key);
+        self.block.extend(numbers);
         Ok(())
     }
 
@@ -53,13 +45,6 @@ impl SortedWriter {
         self.sorted.blocks += 1;
         self.block.truncate(USED_BYTES);
         Ok(())
-    }
-
-    pub(super) fn finish(mut self) -> Result<SortedKeys, FileAccessError> {
-        if self.block.len() > USED_BYTES {
-            self.flush()?;
-        }
-        Ok(self.sorted)
     }
 }
 
@@ -119,16 +104,17 @@ pub(super) struct SortedReader<'k> {
 }
 
 impl SortedReader<'_> {
-    fn load(&mut self, block: u64) -> Result<(), FileAccessError> {
-        self.block.resize(BLOCK_BYTES, 0);
+    fn read(&mut self, block: u64, bytes: usize) -> Result<(), FileAccessError> {
+        self.block.resize(bytes, 0);
         let offset = block * BLOCK_BYTES as u64;
         let read = self.sorted.file.read_exact_at(&mut self.block, offset);
-        read.map_err(FileAccessError::scratch)?;
-        let used = self
-            .block
-            .first_chunk()
-            .map(|used| u32::from_le_bytes(*used));
-        self.used = used.unwrap_or_default() as usize;
+        read.map_err(FileAccessError::scratch)
+    }
+
+    fn load(&mut self, block: u64) -> Result<(), FileAccessError> {
+        self.read(block, BLOCK_BYTES)?;
+        let used = self.block.first_chunk().copied().unwrap_or_default();
+        self.used = u32::from_le_bytes(used) as usize;
         if self.used > BLOCK_BYTES {
             return Err(corrupt_scratch_error());
         }
@@ -140,10 +126,7 @@ impl SortedReader<'_> {
     /// Loads the first record of a block, which is enough to compare its key.
     fn load_start(&mut self, block: u64) -> Result<(), FileAccessError> {
         const START_BYTES: usize = 1024;
-        self.block.resize(START_BYTES, 0);
-        let offset = block * BLOCK_BYTES as u64;
-        let read = self.sorted.file.read_exact_at(&mut self.block, offset);
-        read.map_err(FileAccessError::scratch)?;
+        self.read(block, START_BYTES)?;
         self.at = USED_BYTES;
         self.used = START_BYTES;
         match split_first(self.rest()) {
@@ -200,13 +183,20 @@ impl<'s> KeySorter<'s> {
     /// Returns the sorted keys, omitting those whose newest record is a tombstone.
     pub(super) fn finish(self) -> Result<SortedKeys, FileAccessError> {
         let mut sorted = self.sorter.finish().map_err(FileAccessError::scratch)?;
-        let mut keys = SortedWriter::new(self.scratch)?;
+        let file = self.scratch.create().map_err(FileAccessError::scratch)?;
+        let mut keys = SortedWriter {
+            sorted: SortedKeys { file, blocks: 0 },
+            block: vec![0; USED_BYTES],
+        };
         while let Some((key, numbers)) = sorted.next().map_err(FileAccessError::scratch)? {
             if !is_deleted(numbers) {
                 keys.push(key, numbers)?;
             }
         }
-        keys.finish()
+        if keys.block.len() > USED_BYTES {
+            keys.flush()?;
+        }
+        Ok(keys.sorted)
     }
 }
 

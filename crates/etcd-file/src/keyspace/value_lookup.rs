@@ -49,32 +49,28 @@ pub fn map_newest_values<T>(
     let database = ReadAhead::new(database).map_err(FileAccessError::read(0))?;
     let bolt = &BoltFile::open(&database)?;
     let mut values = BTreeMap::new();
-    for_each_record(
-        bolt,
-        i64::MAX,
-        &mut |_| ControlFlow::Continue(()),
-        |record_key, _, value| {
-            let record = decode_record(&record_key, value)?;
-            let key_bytes = record.key.end - record.key.start;
-            if key_bytes > filter.max_key_bytes {
-                return Ok::<_, KeyspaceError>(());
-            }
-            let key = value.chunk(record.key.start, key_bytes)?.to_vec();
-            if !(filter.is_wanted)(&key) {
-                return Ok(());
-            }
-            let value_bytes = record.value.end - record.value.start;
-            if record_key.tombstone || value_bytes > filter.max_value_bytes {
-                values.remove(&key);
-                return Ok(());
-            }
-            let content = value.read_range(record.value)?;
-            if values.len() < MAX_KEYS || values.contains_key(&key) {
-                values.insert(key, map(&content));
-            }
-            Ok(())
-        },
-    )?;
+    let no_progress = &mut |_| ControlFlow::Continue(());
+    for_each_record(bolt, i64::MAX, no_progress, |record_key, _, value| {
+        let record = decode_record(&record_key, value)?;
+        let key_bytes = record.key.end - record.key.start;
+        if key_bytes > filter.max_key_bytes {
+            return Ok::<_, KeyspaceError>(());
+        }
+        let key = value.chunk(record.key.start, key_bytes)?.to_vec();
+        if !(filter.is_wanted)(&key) {
+            return Ok(());
+        }
+        let value_bytes = record.value.end - record.value.start;
+        if record_key.tombstone || value_bytes > filter.max_value_bytes {
+            values.remove(&key);
+            return Ok(());
+        }
+        let content = value.read_range(record.value)?;
+        if values.len() < MAX_KEYS || values.contains_key(&key) {
+            values.insert(key, map(&content));
+        }
+        Ok(())
+    })?;
     Ok(values)
 }
 
@@ -133,14 +129,8 @@ impl<'b, 'f> RecordsByRevision<'b, 'f> {
         let Some(records) = &mut self.records else {
             return Ok(None);
         };
-        let key = revision.to_key();
-        records.seek(&key)?;
-        let Some(mut item) = records.next()? else {
-            return Ok(None);
-        };
-        if item.key != key || item.value.len() > self.max_bytes {
-            return Ok(None);
-        }
-        Ok(Some(item.value.read_all()?))
+        let item = records.find(&revision.to_key())?;
+        let item = item.filter(|item| item.value.len() <= self.max_bytes);
+        Ok(item.map(|mut item| item.value.read_all()).transpose()?)
     }
 }

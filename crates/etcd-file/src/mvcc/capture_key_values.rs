@@ -41,11 +41,9 @@ impl CapturedKeyValues {
             return Ok(());
         };
         let value_bytes = record.value.end - record.value.start;
-        if is_deletion || value_bytes > MAX_VALUE_BYTES {
-            *newest = None;
-            return Ok(());
-        }
-        *newest = Some(stored.read_range(record.value.clone())?);
+        let is_kept = !is_deletion && value_bytes <= MAX_VALUE_BYTES;
+        let value = is_kept.then(|| stored.read_range(record.value.clone()));
+        *newest = value.transpose()?;
         Ok(())
     }
 }

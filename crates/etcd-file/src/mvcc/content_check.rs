@@ -2,15 +2,16 @@
 //!
 //! This runs as a visitor of the structural check, so the file is read only once.
 
-use super::bucket_names::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
+use super::bucket_names::{ALARM_BUCKET, KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
 use super::key_tracker::{KeyHasher, KeyObserver, KeyRecord, KeyTracker};
 use super::{KeyValue, KeyValueDecodeError, Revision, RevisionKey};
+use crate::bolt::page_bitmap::Bitmap;
 use crate::bolt::{BoltFile, BucketEntry, BucketVisitor, CursorError};
 use crate::finding::{Finding, Findings, printable};
 use crate::mvcc::capture_key_values::CapturedKeyValues;
 use crate::mvcc::key_history_check::ChainChecker;
 use crate::mvcc::startup_checks;
-use crate::mvcc::startup_checks::{NO_SPACE, StartupProblem};
+use crate::mvcc::startup_checks::{CORRUPT, NO_SPACE};
 use crate::{FileAccessError, ScratchFileFactory};
 use crc32c::crc32c_append;
 
@@ -19,7 +20,7 @@ use crc32c::crc32c_append;
 const MAX_REVISION: i64 = 1 << 62;
 
 /// A summary of a database's content.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContentSummary {
     /// The hash that `etcdutl snapshot status` shows: CRC-32C over all buckets, keys and values.
     pub status_hash: u32,
@@ -52,32 +53,25 @@ pub struct ContentSummary {
 }
 
 /// A bitmap with one bit per record, or `None` if that would exceed 8 MiB.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct LiveRecords(Option<Vec<u64>>);
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct LiveRecords(Option<Bitmap>);
 
 impl LiveRecords {
     pub(super) const MAX: u64 = 1 << 26;
 
     fn new(records: u64) -> Self {
-        let words = records.div_ceil(64) as usize;
-        LiveRecords((records <= Self::MAX).then(|| vec![0; words]))
+        LiveRecords((records <= Self::MAX).then(|| Bitmap::new(records)))
     }
 
     fn add(&mut self, index: u32) {
-        let word = self
-            .0
-            .as_mut()
-            .and_then(|words| words.get_mut(index as usize / 64));
-        if let Some(word) = word {
-            *word |= 1 << (index % 64);
+        if let Some(live) = &mut self.0 {
+            live.insert(index.into());
         }
     }
 
     /// Returns whether the record at `index` is live, or `None` if there are too many to track.
     pub(super) fn contains(&self, index: u64) -> Option<bool> {
-        let words = self.0.as_ref()?;
-        let word = words.get((index / 64) as usize);
-        Some(word.is_some_and(|word| word & (1 << (index % 64)) != 0))
+        Some(self.0.as_ref()?.contains(index))
     }
 }
 
@@ -105,17 +99,11 @@ pub struct ContentChecker<'s> {
     bucket_name: Vec<u8>,
     has_key_bucket: bool,
     has_meta_bucket: bool,
-    status_hash: u32,
     last: Option<Revision>,
-    records: u64,
     scheduled_compact: Option<i64>,
     finished_compact: Option<i64>,
-    consistent_index: Option<u64>,
-    storage_version: Option<String>,
-    cluster_version: Option<String>,
-    members: u64,
-    is_out_of_space: bool,
-    captured: CapturedKeyValues,
+    /// Incomplete until `finish`.
+    summary: ContentSummary,
     findings: Findings,
 }
 
@@ -130,17 +118,13 @@ impl<'s> ContentChecker<'s> {
             bucket_name: Vec::new(),
             has_key_bucket: false,
             has_meta_bucket: false,
-            status_hash: 0,
             last: None,
-            records: 0,
             scheduled_compact: None,
             finished_compact: None,
-            consistent_index: None,
-            storage_version: None,
-            cluster_version: None,
-            members: 0,
-            is_out_of_space: false,
-            captured,
+            summary: ContentSummary {
+                captured,
+                ..ContentSummary::default()
+            },
             findings: Findings::default(),
         }
     }
@@ -152,7 +136,6 @@ impl<'s> ContentChecker<'s> {
         bolt: &BoltFile<'_>,
     ) -> Result<(ContentSummary, Findings, Findings), FileAccessError> {
         let mut findings = self.findings;
-        let in_bucket = |bucket: &[u8], problem: String| Finding::error(problem).in_bucket(bucket);
         for (name, exists) in [
             (KEY_BUCKET, self.has_key_bucket),
             (META_BUCKET, self.has_meta_bucket),
@@ -165,13 +148,11 @@ impl<'s> ContentChecker<'s> {
             }
         }
         // etcd 3.4 does not write the index until the first record.
-        let no_index = self.consistent_index.is_none_or(|index| index == 0);
-        if self.has_meta_bucket && self.records > 0 && no_index {
-            findings.push(in_bucket(
-                META_BUCKET,
-                "consistent_index is missing or 0: this file was not written by an etcd member"
-                    .into(),
-            ));
+        let no_index = self.summary.consistent_index.is_none_or(|index| index == 0);
+        if self.has_meta_bucket && self.summary.records > 0 && no_index {
+            let problem =
+                "consistent_index is missing or 0: this file was not written by an etcd member";
+            findings.push(Finding::error(problem).in_bucket(META_BUCKET));
         }
         let finished = self.finished_compact.unwrap_or(-1);
         let scheduled = self.scheduled_compact.unwrap_or(-1);
@@ -181,51 +162,36 @@ impl<'s> ContentChecker<'s> {
                 "finished compaction revision {finished} is greater than scheduled \
                  compaction revision {scheduled}"
             );
-            findings.push(in_bucket(META_BUCKET, problem).as_warning());
+            findings.push(Finding::warning(problem).in_bucket(META_BUCKET));
         }
 
-        let ContentChecker {
-            keys, mut chains, ..
-        } = self;
-        let mut observer = LiveKeyCounter {
-            chains: &mut chains,
+        let mut counter = LiveKeyCounter {
+            chains: self.chains,
             live_keys: 0,
-            live_records: LiveRecords::new(self.records),
+            live_records: LiveRecords::new(self.summary.records),
             leases: LeaseLookup::new(bolt)?,
         };
-        keys.finish(&mut observer)?;
-        let LiveKeyCounter {
-            live_keys,
-            live_records,
-            leases,
-            ..
-        } = observer;
+        self.keys.finish(&mut counter)?;
+        let leases = counter.leases;
         if leases.missing > 0 {
             let problem = format!(
                 "some keys will never expire because their lease does not exist (affected keys: \
                  {}, example lease ID: {})",
                 leases.missing, leases.example
             );
-            findings.push(in_bucket(LEASE_BUCKET, problem).as_warning());
+            findings.push(Finding::warning(problem).in_bucket(LEASE_BUCKET));
         }
         let compact_revision = finished.max(scheduled);
-        let missing = chains.report(&mut findings).report(compact_revision);
+        let gaps = counter.chains.report(&mut findings);
+        let missing = gaps.report(compact_revision);
         let summary = ContentSummary {
-            status_hash: self.status_hash,
             revision,
-            current_revision: revision.max(finished).max(scheduled).max(1),
+            current_revision: revision.max(compact_revision).max(1),
             compact_revision,
-            live_keys,
-            records: self.records,
-            consistent_index: self.consistent_index,
-            storage_version: self.storage_version,
-            cluster_version: self.cluster_version,
-            members: self.members,
-            is_out_of_space: self.is_out_of_space,
-            // Set by the caller once all pages have been counted.
-            in_use_bytes: 0,
-            captured: self.captured,
-            live_records,
+            live_keys: counter.live_keys,
+            live_records: counter.live_records,
+            // The caller sets `in_use_bytes` once all pages have been counted.
+            ..self.summary
         };
         Ok((summary, findings, missing))
     }
@@ -233,17 +199,11 @@ impl<'s> ContentChecker<'s> {
     fn record(&mut self, entry: &mut BucketEntry<'_>) -> Result<(), FileAccessError> {
         let (page, offset_bytes) = (entry.page, entry.offset_bytes);
         let mut report = |problem: String| {
-            self.findings.push(
-                Finding::error(problem)
-                    .on_page(page, offset_bytes)
-                    .in_bucket(KEY_BUCKET),
-            );
+            let finding = Finding::error(problem).on_page(page, offset_bytes);
+            self.findings.push(finding.in_bucket(KEY_BUCKET));
         };
-        let RevisionKey {
-            revision,
-            tombstone,
-        } = match RevisionKey::parse(entry.key) {
-            Ok(key) => key,
+        let (revision, tombstone) = match RevisionKey::parse(entry.key) {
+            Ok(key) => (key.revision, key.tombstone),
             Err(error) => {
                 report(error.to_string());
                 return Ok(());
@@ -260,8 +220,8 @@ impl<'s> ContentChecker<'s> {
             ));
         }
         let last = self.last.replace(revision);
-        let index = u32::try_from(self.records).unwrap_or(u32::MAX);
-        self.records += 1;
+        let index = u32::try_from(self.summary.records).unwrap_or(u32::MAX);
+        self.summary.records += 1;
         // A revision bump writes a marker record with an empty value, which decodes as the empty
         // key.
         let bump_marker = !tombstone && entry.value.is_empty();
@@ -304,7 +264,7 @@ impl<'s> ContentChecker<'s> {
             }
         }
         let value = &mut entry.value;
-        self.captured.record(&kv, tombstone, value)?;
+        self.summary.captured.record(&kv, tombstone, value)?;
         let key = self
             .hasher
             .hash(|each| value.for_each_chunk(kv.key.start, kv.key.end, each))?;
@@ -321,16 +281,13 @@ impl<'s> ContentChecker<'s> {
 
     fn meta(&mut self, entry: &BucketEntry<'_>) {
         let mut report = |problem: String| {
-            self.findings.push(
-                Finding::error(problem)
-                    .on_page(entry.page, entry.offset_bytes)
-                    .in_bucket(META_BUCKET),
-            );
+            let finding = Finding::error(problem).on_page(entry.page, entry.offset_bytes);
+            self.findings.push(finding.in_bucket(META_BUCKET));
         };
         let value = entry.value.in_memory().unwrap_or_default();
         match entry.key {
             b"consistent_index" => match value.try_into() {
-                Ok(bytes) => self.consistent_index = Some(u64::from_be_bytes(bytes)),
+                Ok(bytes) => self.summary.consistent_index = Some(u64::from_be_bytes(bytes)),
                 Err(_) => report(format!(
                     "consistent_index is {} bytes, expected 8",
                     entry.value.len()
@@ -355,7 +312,7 @@ impl<'s> ContentChecker<'s> {
                 report(format!("term is {} bytes, expected 8", entry.value.len()));
             }
             b"storageVersion" => {
-                self.storage_version = Some(printable(value));
+                self.summary.storage_version = Some(printable(value));
                 if let Err(problem) = startup_checks::check_storage_version(value) {
                     self.add(entry, problem);
                 }
@@ -369,7 +326,7 @@ impl<'s> ContentChecker<'s> {
         struct Member {
             id: u64,
         }
-        self.members += 1;
+        self.summary.members += 1;
         if let Err(problem) = startup_checks::check_member_id(entry.key) {
             self.add(entry, problem);
             return;
@@ -383,7 +340,7 @@ impl<'s> ContentChecker<'s> {
             ),
             Err(error) => format!("member {}: invalid JSON: {error}", printable(entry.key)),
         };
-        self.add(entry, StartupProblem::Error(problem));
+        self.add(entry, Finding::error(problem));
     }
 
     /// Checks a value that etcd decodes at startup. The size limit is far above etcd's request
@@ -397,7 +354,7 @@ impl<'s> ContentChecker<'s> {
         let (key, len) = (entry.key, entry.value.len());
         if len > MAX_BYTES {
             let problem = format!("value is {len} bytes, expected at most {MAX_BYTES}");
-            self.add(entry, StartupProblem::Error(problem));
+            self.add(entry, Finding::error(problem));
             return Ok(());
         }
         let value = entry.value.read_all()?;
@@ -408,12 +365,12 @@ impl<'s> ContentChecker<'s> {
             Bucket::AuthRoles => startup_checks::check_role(key, &value),
             Bucket::MembersRemoved => startup_checks::check_member_id(key),
             Bucket::Alarm => startup_checks::parse_alarm(key).and_then(|(member, alarm)| {
-                self.is_out_of_space |= alarm == NO_SPACE;
+                self.summary.is_out_of_space |= alarm == NO_SPACE;
                 Err(alarm_warning(member, alarm))
             }),
             _ => {
                 if key == b"clusterVersion" {
-                    self.cluster_version = Some(printable(&value));
+                    self.summary.cluster_version = Some(printable(&value));
                 }
                 startup_checks::check_cluster(key, &value)
             }
@@ -424,31 +381,25 @@ impl<'s> ContentChecker<'s> {
         Ok(())
     }
 
-    fn add(&mut self, entry: &BucketEntry<'_>, problem: StartupProblem) {
-        let finding = match problem {
-            StartupProblem::Error(problem) => Finding::error(problem),
-            StartupProblem::Warning(problem) => Finding::error(problem).as_warning(),
-        };
-        self.findings.push(
-            finding
-                .on_page(entry.page, entry.offset_bytes)
-                .in_bucket(&self.bucket_name),
-        );
+    /// Reports a finding at an element of the current bucket.
+    fn add(&mut self, entry: &BucketEntry<'_>, finding: Finding) {
+        let finding = finding.on_page(entry.page, entry.offset_bytes);
+        self.findings.push(finding.in_bucket(&self.bucket_name));
     }
 }
 
-fn alarm_warning(member: u64, alarm: u64) -> StartupProblem {
+fn alarm_warning(member: u64, alarm: u64) -> Finding {
     let name = match alarm {
         NO_SPACE => "NOSPACE (the database reached its quota)".to_string(),
-        2 => "CORRUPT (etcd detected a data mismatch between members)".to_string(),
+        CORRUPT => "CORRUPT (etcd detected a data mismatch between members)".to_string(),
         other => format!("unknown type {other}"),
     };
-    StartupProblem::Warning(format!("member {member:x} has an active alarm: {name}"))
+    Finding::warning(format!("member {member:x} has an active alarm: {name}"))
 }
 
 impl BucketVisitor for ContentChecker<'_> {
     fn bucket(&mut self, name: &[u8]) {
-        self.status_hash = crc32c_append(self.status_hash, name);
+        self.summary.status_hash = crc32c_append(self.summary.status_hash, name);
         self.bucket = match name {
             KEY_BUCKET => Bucket::Key,
             META_BUCKET => Bucket::Meta,
@@ -456,7 +407,7 @@ impl BucketVisitor for ContentChecker<'_> {
             b"cluster" => Bucket::Cluster,
             b"members" => Bucket::Members,
             b"members_removed" => Bucket::MembersRemoved,
-            b"alarm" => Bucket::Alarm,
+            ALARM_BUCKET => Bucket::Alarm,
             b"auth" => Bucket::Auth,
             b"authUsers" => Bucket::AuthUsers,
             b"authRoles" => Bucket::AuthRoles,
@@ -468,17 +419,17 @@ impl BucketVisitor for ContentChecker<'_> {
     }
 
     fn entry(&mut self, mut entry: BucketEntry<'_>) -> Result<(), FileAccessError> {
-        let mut hash = crc32c_append(self.status_hash, entry.key);
+        let mut hash = crc32c_append(self.summary.status_hash, entry.key);
         let len = entry.value.len();
         entry
             .value
             .for_each_chunk(0, len, |chunk| hash = crc32c_append(hash, chunk))?;
-        self.status_hash = hash;
+        self.summary.status_hash = hash;
         if entry.is_bucket {
             let name = printable(entry.key);
             let problem =
                 format!("unexpected nested bucket \"{name}\": etcd does not nest buckets");
-            self.add(&entry, StartupProblem::Error(problem));
+            self.add(&entry, Finding::error(problem));
             return Ok(());
         }
         match self.bucket {
@@ -493,14 +444,14 @@ impl BucketVisitor for ContentChecker<'_> {
 }
 
 /// Counts the live keys, and looks up their leases.
-struct LiveKeyCounter<'c, 'b, 'f> {
-    chains: &'c mut ChainChecker,
+struct LiveKeyCounter<'b, 'f> {
+    chains: ChainChecker,
     live_keys: u64,
     live_records: LiveRecords,
     leases: LeaseLookup<'b, 'f>,
 }
 
-impl KeyObserver for LiveKeyCounter<'_, '_, '_> {
+impl KeyObserver for LiveKeyCounter<'_, '_> {
     fn record(&mut self, before: Option<&KeyRecord>, record: &KeyRecord) {
         self.chains.record(before, record);
     }
@@ -546,20 +497,13 @@ impl<'b, 'f> LeaseLookup<'b, 'f> {
         let key = lease.to_be_bytes();
         let exists = match &mut self.bucket {
             None => false,
-            Some(bucket) => {
-                let found = bucket
-                    .seek(&key)
-                    .and_then(|()| Ok(bucket.next()?.is_some_and(|item| item.key == key)));
-                ignore_corruption(found)?.unwrap_or(false)
-            }
+            Some(bucket) => ignore_corruption(bucket.find(&key))?.flatten().is_some(),
         };
-        if exists {
-            if let Some(found) = self.found.get_mut(slot) {
-                *found = lease;
-            }
-        } else {
+        if !exists {
             self.missing += 1;
             self.example = format!("{lease:x}");
+        } else if let Some(found) = self.found.get_mut(slot) {
+            *found = lease;
         }
         Ok(())
     }

@@ -29,10 +29,8 @@ impl ChainChecker {
             findings.push(Finding::error(problem).in_bucket(KEY_BUCKET));
         }
         if more > 0 {
-            findings.push(
-                Finding::error(format!("additional inconsistent records not shown: {more}"))
-                    .in_bucket(KEY_BUCKET),
-            );
+            let problem = format!("additional inconsistent records not shown: {more}");
+            findings.push(Finding::error(problem).in_bucket(KEY_BUCKET));
         }
         self.gaps
     }

@@ -18,7 +18,7 @@ const PARTITIONS: usize = 64;
 const PARTITION_BITS: u32 = PARTITIONS.trailing_zeros();
 /// The number of records buffered per partition before a write.
 const BUFFERED_RECORDS: usize = 170;
-const RECORD_BYTES: usize = 56;
+const RECORD_BYTES: usize = 7 * 8;
 /// The maximum partitioning depth. At 64 partitions per level, no file has enough keys to reach it.
 const MAX_DEPTH: u32 = 8;
 
@@ -229,41 +229,34 @@ impl Partition {
         self,
         each: &mut dyn FnMut(KeyHash, KeyRecord) -> Result<(), FileAccessError>,
     ) -> Result<(), FileAccessError> {
+        let mut each_in = |bytes: &[u8]| {
+            let mut records = bytes.as_chunks().0.iter().map(KeyRecord::from_bytes);
+            records.try_for_each(|(key, record)| each(key, record))
+        };
         let mut buffer = vec![0; BUFFER_BYTES];
         for offset in &self.pending.written {
             self.file
                 .read_exact_at(&mut buffer, *offset)
                 .map_err(FileAccessError::scratch)?;
-            for record in buffer.as_chunks().0 {
-                let (key, record) = KeyRecord::from_bytes(record);
-                each(key, record)?;
-            }
+            each_in(&buffer)?;
         }
-        for record in self.pending.buffer.as_chunks().0 {
-            let (key, record) = KeyRecord::from_bytes(record);
-            each(key, record)?;
-        }
-        Ok(())
+        each_in(&self.pending.buffer)
     }
 }
 
 impl KeyRecord {
     fn to_bytes(self, key: KeyHash) -> [u8; RECORD_BYTES] {
         let mut bytes = [0; RECORD_BYTES];
-        let fields = [
-            (key.low, 0),
-            (key.high, 8),
-            (self.revision.cast_unsigned(), 16),
-            (u64::from(self.index) << 1 | u64::from(self.tombstone), 24),
-            (self.create_revision.cast_unsigned(), 32),
-            (self.version.cast_unsigned(), 40),
-            (self.lease.cast_unsigned(), 48),
+        let fields: [u64; RECORD_BYTES / 8] = [
+            key.low,
+            key.high,
+            self.revision.cast_unsigned(),
+            u64::from(self.index) << 1 | u64::from(self.tombstone),
+            self.create_revision.cast_unsigned(),
+            self.version.cast_unsigned(),
+            self.lease.cast_unsigned(),
         ];
-        for (field, at) in fields {
-            if let Some(dest) = bytes.get_mut(at..at + 8) {
-                dest.copy_from_slice(&field.to_le_bytes());
-            }
-        }
+        bytes.copy_from_slice(fields.map(u64::to_le_bytes).as_flattened());
         bytes
     }
 

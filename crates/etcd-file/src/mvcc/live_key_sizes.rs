@@ -43,12 +43,11 @@ pub fn for_each_live_key(
         let bytes = |range: &std::ops::Range<u64>| range.end.saturating_sub(range.start);
         let end = stored.key.end.min(stored.key.start + KEY_PREFIX_BYTES);
         key.clear();
-        value.for_each_chunk(stored.key.start, end, |chunk| key.extend_from_slice(chunk))?;
+        value.append_to(&mut key, stored.key.start..end)?;
         let total_bytes = bytes(&stored.key) + bytes(&stored.value);
         if each(&key, total_bytes, None) && bytes(&stored.value) <= MAX_VALUE_BYTES {
             content.clear();
-            let (start, end) = (stored.value.start, stored.value.end);
-            value.for_each_chunk(start, end, |chunk| content.extend_from_slice(chunk))?;
+            value.append_to(&mut content, stored.value)?;
             each(&key, total_bytes, Some(&content));
         }
         Ok::<_, KeyBucketError>(())

@@ -1,12 +1,8 @@
 //! Decodes and checks what etcd stores in its database: a record in the `key` bucket for every
 //! change, plus members, leases, users, alarms and the applied raft index (etcd-io/etcd:
 //! `server/storage/schema`, `server/storage/mvcc`).
-//!
-//! - `revision`, `key_value`, `record_scan`: record decoding and iteration.
-//! - `content_check`: the content check, built on `key_history_check`, `revision_gaps`, `key_tracker`, `startup_checks` and `capture_key_values`.
-//! - `hash_kv`, `live_key_sizes`: HashKV and the sizes of live keys.
 
-pub(crate) mod bucket_names;
+pub mod bucket_names;
 mod capture_key_values;
 mod content_check;
 mod hash_kv;

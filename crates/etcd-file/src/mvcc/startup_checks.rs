@@ -1,8 +1,10 @@
 //! Checks the values, other than records, that etcd must decode in order to start.
 //!
-//! For each rule, some version from 3.4 to 3.7 was observed to crash or lose data.
+//! For each rule, some version from 3.4 to 3.7 was observed to crash or lose data. A problem is an
+//! error if a version that may read this file does, and a warning if etcd starts and loses nothing,
+//! or only some versions fail.
 
-use crate::finding::printable;
+use crate::finding::{Finding, printable};
 use crate::protobuf_wire::WireFieldType::{Bytes, Message, Number};
 use crate::protobuf_wire::{self, WireFieldType, WireValue};
 use serde_json::Value as Json;
@@ -14,27 +16,20 @@ const ROLE: &[WireFieldType] = &[Bytes, Message(&[Number, Bytes, Bytes])];
 /// etcd's own limit. A larger TTL overflows, and etcd deletes the lease's keys at startup.
 pub(crate) const MAX_TTL_S: i64 = 9_000_000_000;
 
-/// `AlarmType.NOSPACE` in `api/etcdserverpb/rpc.proto`.
+/// `AlarmType.NOSPACE` and `AlarmType.CORRUPT` in `api/etcdserverpb/rpc.proto`.
 pub(crate) const NO_SPACE: u64 = 1;
+pub(crate) const CORRUPT: u64 = 2;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum StartupProblem {
-    /// A version of etcd that may read this file crashes or loses data.
-    Error(String),
-    /// etcd starts and loses nothing, or only some versions fail.
-    Warning(String),
+fn error(problem: impl std::fmt::Display) -> Result<(), Finding> {
+    Err(Finding::error(problem))
 }
 
-fn error(problem: impl Into<String>) -> Result<(), StartupProblem> {
-    Err(StartupProblem::Error(problem.into()))
-}
-
-fn undecodable(subject: &str, problem: impl std::fmt::Display) -> StartupProblem {
-    StartupProblem::Error(format!("etcd cannot decode {subject}: {problem}"))
+fn undecodable(subject: &str, problem: impl std::fmt::Display) -> Finding {
+    Finding::error(format!("etcd cannot decode {subject}: {problem}"))
 }
 
 /// Checks a lease's ID, TTL and RemainingTTL (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
-pub(super) fn check_lease(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
+pub(super) fn check_lease(key: &[u8], value: &[u8]) -> Result<(), Finding> {
     let Ok(id) = <[u8; 8]>::try_from(key).map(i64::from_be_bytes) else {
         return error(format!("lease ID is {} bytes, expected 8", key.len()));
     };
@@ -58,14 +53,14 @@ pub(super) fn check_lease(key: &[u8], value: &[u8]) -> Result<(), StartupProblem
 
 /// Parses a key of the `alarm` bucket into a member ID and an alarm type (`AlarmMember` in
 /// `api/etcdserverpb/rpc.proto`).
-pub(crate) fn parse_alarm(key: &[u8]) -> Result<(u64, u64), StartupProblem> {
+pub(crate) fn parse_alarm(key: &[u8]) -> Result<(u64, u64), Finding> {
     let [member, alarm] = protobuf_wire::read_varint_fields(key)
         .map_err(|problem| undecodable("this alarm", problem))?;
     Ok((member, alarm))
 }
 
 /// Checks an entry of the `auth` bucket.
-pub(super) fn check_auth(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
+pub(super) fn check_auth(key: &[u8], value: &[u8]) -> Result<(), Finding> {
     match key {
         b"authRevision" => match <[u8; 8]>::try_from(value).map(u64::from_be_bytes) {
             Ok(revision) if revision <= i64::MAX.cast_unsigned() => Ok(()),
@@ -83,7 +78,7 @@ pub(super) fn check_auth(key: &[u8], value: &[u8]) -> Result<(), StartupProblem>
 }
 
 /// Checks an entry of the `authUsers` bucket.
-pub(super) fn check_user(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
+pub(super) fn check_user(key: &[u8], value: &[u8]) -> Result<(), Finding> {
     let mut name: &[u8] = &[];
     let mut is_text = true;
     protobuf_wire::read(value, USER, &mut |field, content| match (field, content) {
@@ -94,15 +89,15 @@ pub(super) fn check_user(key: &[u8], value: &[u8]) -> Result<(), StartupProblem>
     .map_err(|problem| undecodable("this user", problem))?;
     check_name(key, name, "user")?;
     if !is_text {
-        return Err(StartupProblem::Warning(
-            "a user has a role whose name is not valid UTF-8: etcd 3.7 would fail to start".into(),
+        return Err(Finding::warning(
+            "a user has a role whose name is not valid UTF-8: etcd 3.7 would fail to start",
         ));
     }
     Ok(())
 }
 
 /// Checks an entry of the `authRoles` bucket.
-pub(super) fn check_role(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
+pub(super) fn check_role(key: &[u8], value: &[u8]) -> Result<(), Finding> {
     let mut name: &[u8] = &[];
     protobuf_wire::read(value, ROLE, &mut |field, content| {
         if let (1, WireValue::Bytes(bytes)) = (field, content) {
@@ -113,7 +108,7 @@ pub(super) fn check_role(key: &[u8], value: &[u8]) -> Result<(), StartupProblem>
     check_name(key, name, "role")
 }
 
-fn check_name(key: &[u8], name: &[u8], subject: &str) -> Result<(), StartupProblem> {
+fn check_name(key: &[u8], name: &[u8], subject: &str) -> Result<(), Finding> {
     if key == name {
         return Ok(());
     }
@@ -124,7 +119,7 @@ fn check_name(key: &[u8], name: &[u8], subject: &str) -> Result<(), StartupProbl
 }
 
 /// Checks that a key of the `members` or `members_removed` bucket is a hexadecimal ID.
-pub(super) fn check_member_id(key: &[u8]) -> Result<(), StartupProblem> {
+pub(super) fn check_member_id(key: &[u8]) -> Result<(), Finding> {
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if (1..=16).contains(&key.len()) && key.iter().all(is_digit) && !key.starts_with(b"0") {
         return Ok(());
@@ -134,7 +129,7 @@ pub(super) fn check_member_id(key: &[u8]) -> Result<(), StartupProblem> {
 }
 
 /// Checks an entry of the `cluster` bucket.
-pub(super) fn check_cluster(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
+pub(super) fn check_cluster(key: &[u8], value: &[u8]) -> Result<(), Finding> {
     match key {
         b"clusterVersion" if !is_version(value, true) => {
             let value = printable(value);
@@ -149,7 +144,7 @@ pub(super) fn check_cluster(key: &[u8], value: &[u8]) -> Result<(), StartupProbl
 
 /// Checks the downgrade state (etcd-io/etcd: `server/etcdserver/version/downgrade.go`). Go matches
 /// field names case-insensitively and uses the last duplicate.
-fn check_downgrade(value: &[u8]) -> Result<(), StartupProblem> {
+fn check_downgrade(value: &[u8]) -> Result<(), Finding> {
     let fields = match serde_json::from_slice(value) {
         Ok(Json::Null) => return Ok(()),
         Ok(Json::Object(fields)) => fields,
@@ -177,10 +172,10 @@ fn check_downgrade(value: &[u8]) -> Result<(), StartupProblem> {
 }
 
 /// Checks the storage version in bucket `meta`. etcd treats an invalid one as missing.
-pub(super) fn check_storage_version(value: &[u8]) -> Result<(), StartupProblem> {
+pub(super) fn check_storage_version(value: &[u8]) -> Result<(), Finding> {
     if !is_version(value, false) {
         let value = printable(value);
-        return Err(StartupProblem::Warning(format!(
+        return Err(Finding::warning(format!(
             "storage version is \"{value}\", expected a version such as 3.6.0; etcd treats \
              it as missing"
         )));

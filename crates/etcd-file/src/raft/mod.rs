@@ -1,9 +1,5 @@
 //! Reads and writes raft's files: the WAL and the `.snap` snapshot (etcd-io/etcd:
 //! `server/storage/wal`, `server/etcdserver/api/snap`; etcd-io/raft: `raftpb/raft.proto`).
-//!
-//! - `wal_reader`, `wal_tail`, `wal_writer`: reading a WAL, finding unapplied entries, writing one.
-//! - `replayable_requests`: selecting the entries to replay in a new cluster.
-//! - `snap_file`, `v2_data_detection`: writing a `.snap` file, and detecting v2 data in one.
 
 mod protobuf;
 mod replayable_requests;

@@ -10,6 +10,15 @@ pub(super) fn number(message: &mut Vec<u8>, field: u64, value: u64) {
     write_varint(message, value);
 }
 
+/// Encodes a message that starts with these varint fields, numbered from 1.
+pub(super) fn numbers(values: &[u64]) -> Vec<u8> {
+    let mut message = Vec::new();
+    for (field, value) in (1..).zip(values) {
+        number(&mut message, field, *value);
+    }
+    message
+}
+
 /// Appends a length-delimited field.
 pub(super) fn bytes(message: &mut Vec<u8>, field: u64, value: &[u8]) {
     write_varint(message, field << 3 | 2);
@@ -19,10 +28,7 @@ pub(super) fn bytes(message: &mut Vec<u8>, field: u64, value: &[u8]) {
 
 /// Encodes a `ConfChange` that adds a voter. etcd bootstraps a cluster with one per member.
 pub(super) fn encode_add_member(member: &MemberIdentity) -> Vec<u8> {
-    let mut change = Vec::new();
-    number(&mut change, 1, 0);
-    number(&mut change, 2, 0);
-    number(&mut change, 3, member.id);
+    let mut change = numbers(&[0, 0, member.id]);
     bytes(&mut change, 4, &member.json());
     change
 }

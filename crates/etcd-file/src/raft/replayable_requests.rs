@@ -17,13 +17,11 @@ const FIRST_MEMBERSHIP_FIELD: u64 = 1300;
 /// Returns whether an entry can change keys, leases, alarms, users or roles.
 #[must_use]
 pub fn changes_data(entry: &WalEntry<'_>) -> bool {
-    let mut rest = entry.data;
-    while let Ok((field, _, after)) = protobuf_wire::next_field(rest) {
+    for (field, _) in protobuf_wire::all_fields(entry.data).flatten() {
         // A plain request of the v2 API has its method in the same field.
         if matches!(field, V2 | RANGE | AUTHENTICATE | FIRST_MEMBERSHIP_FIELD..) {
             return false;
         }
-        rest = after;
     }
     entry.is_request() && !entry.data.is_empty()
 }
@@ -33,13 +31,9 @@ pub fn changes_data(entry: &WalEntry<'_>) -> bool {
 #[must_use]
 pub fn no_space_alarm_request(member_id: u64) -> Vec<u8> {
     const ACTIVATE: u64 = 1;
-    let mut alarm = Vec::new();
-    for (field, value) in (1..).zip([ACTIVATE, member_id, NO_SPACE]) {
-        protobuf::number(&mut alarm, field, value);
-    }
-    let mut request = Vec::new();
+    let alarm = protobuf::numbers(&[ACTIVATE, member_id, NO_SPACE]);
     // The request's ID. Without one, etcd expects a header.
-    protobuf::number(&mut request, 1, 1);
+    let mut request = protobuf::numbers(&[1]);
     protobuf::bytes(&mut request, ALARM, &alarm);
     request
 }

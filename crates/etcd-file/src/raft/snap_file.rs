@@ -4,7 +4,6 @@
 //! 3.8 has no such file. Up to 3.5, v2 data lives here, so database snapshots do not include it.
 
 use super::protobuf;
-use super::protobuf::encode_conf_state;
 use crate::membership::{MemberIdentity, go_json_string};
 use crate::protobuf_wire::{first_field, first_number};
 use serde::Deserialize;
@@ -18,14 +17,13 @@ pub fn snapshot_file(members: &[MemberIdentity]) -> (String, Vec<u8>) {
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     let index = members.len() as u64;
     let mut metadata = Vec::new();
-    protobuf::bytes(&mut metadata, 1, &encode_conf_state(&ids));
+    protobuf::bytes(&mut metadata, 1, &protobuf::encode_conf_state(&ids));
     protobuf::number(&mut metadata, 2, index);
     protobuf::number(&mut metadata, 3, 1);
     let mut snapshot = Vec::new();
     protobuf::bytes(&mut snapshot, 1, v2_store_json(members).as_bytes());
     protobuf::bytes(&mut snapshot, 2, &metadata);
-    let mut file = Vec::new();
-    protobuf::number(&mut file, 1, u64::from(crc32c::crc32c(&snapshot)));
+    let mut file = protobuf::numbers(&[crc32c::crc32c(&snapshot).into()]);
     protobuf::bytes(&mut file, 2, &snapshot);
     (format!("{:016x}-{index:016x}.snap", 1), file)
 }

@@ -318,18 +318,10 @@ fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, WalRecordError> {
 
 /// Returns whether the record's part of any sector is all zeros. `at` is its file offset.
 fn has_empty_sector(record: &[u8], at: u64) -> bool {
-    let mut rest = record;
-    let mut at = at;
-    while !rest.is_empty() {
-        let in_sector = (SECTOR_BYTES - at % SECTOR_BYTES) as usize;
-        let (sector, later) = rest.split_at(in_sector.min(rest.len()));
-        if sector.iter().all(|byte| *byte == 0) {
-            return true;
-        }
-        at += sector.len() as u64;
-        rest = later;
-    }
-    false
+    let in_first_sector = (SECTOR_BYTES - at % SECTOR_BYTES) as usize;
+    let (first, rest) = record.split_at(in_first_sector.min(record.len()));
+    let mut sectors = std::iter::once(first).chain(rest.chunks(SECTOR_BYTES as usize));
+    !record.is_empty() && sectors.any(|sector| sector.iter().all(|byte| *byte == 0))
 }
 
 #[cfg(test)]

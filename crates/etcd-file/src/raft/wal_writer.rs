@@ -43,9 +43,7 @@ impl WalWriter {
             ..WalWriter::default()
         };
         wal.record(CRC, None);
-        let mut metadata = Vec::new();
-        protobuf::number(&mut metadata, 1, own_id);
-        protobuf::number(&mut metadata, 2, cluster_id);
+        let metadata = protobuf::numbers(&[own_id, cluster_id]);
         wal.record(METADATA, Some(&metadata));
         wal.snapshot(0, 0, None);
         for member in members {
@@ -63,10 +61,7 @@ impl WalWriter {
 
     /// Marks all entries so far as committed.
     pub fn commit(&mut self) {
-        let mut state = Vec::new();
-        protobuf::number(&mut state, 1, TERM);
-        protobuf::number(&mut state, 2, self.vote);
-        protobuf::number(&mut state, 3, self.last_index);
+        let state = protobuf::numbers(&[TERM, self.vote, self.last_index]);
         self.record(STATE, Some(&state));
     }
 
@@ -77,18 +72,13 @@ impl WalWriter {
 
     fn entry(&mut self, kind: u64, data: &[u8]) {
         self.last_index += 1;
-        let mut entry = Vec::new();
-        protobuf::number(&mut entry, 1, kind);
-        protobuf::number(&mut entry, 2, TERM);
-        protobuf::number(&mut entry, 3, self.last_index);
+        let mut entry = protobuf::numbers(&[kind, TERM, self.last_index]);
         protobuf::bytes(&mut entry, 4, data);
         self.record(ENTRY, Some(&entry));
     }
 
     fn snapshot(&mut self, index: u64, term: u64, config: Option<&[u8]>) {
-        let mut snapshot = Vec::new();
-        protobuf::number(&mut snapshot, 1, index);
-        protobuf::number(&mut snapshot, 2, term);
+        let mut snapshot = protobuf::numbers(&[index, term]);
         if let Some(config) = config {
             protobuf::bytes(&mut snapshot, 3, config);
         }
@@ -99,9 +89,7 @@ impl WalWriter {
     /// padding to a multiple of eight bytes.
     fn record(&mut self, kind: u64, data: Option<&[u8]>) {
         self.crc = crc32c::crc32c_append(self.crc, data.unwrap_or_default());
-        let mut record = Vec::new();
-        protobuf::number(&mut record, 1, kind);
-        protobuf::number(&mut record, 2, u64::from(self.crc));
+        let mut record = protobuf::numbers(&[kind, self.crc.into()]);
         if let Some(data) = data {
             protobuf::bytes(&mut record, 3, data);
         }

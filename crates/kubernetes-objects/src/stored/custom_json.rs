@@ -2,7 +2,7 @@
 //! `pkg/api/resource`, `pkg/util/intstr`, `pkg/runtime`).
 
 use super::error::ObjectDecodeError;
-use etcd_file::protobuf_wire::{WireValue, first_field, next_field};
+use etcd_file::protobuf_wire::{WireValue, all_fields, first_field};
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -33,19 +33,16 @@ pub(super) fn decode_special(
     })
 }
 
-fn text(message: &[u8], field: u64) -> String {
+pub(super) fn text(message: &[u8], field: u64) -> String {
     String::from_utf8_lossy(first_field(message, field).unwrap_or_default()).into_owned()
 }
 
-fn number(mut message: &[u8], target: u64) -> i64 {
-    let mut value = 0;
-    while let Ok((field, content, rest)) = next_field(message) {
-        if let (true, WireValue::Number(number)) = (field == target, content) {
-            value = number.cast_signed();
-        }
-        message = rest;
-    }
-    value
+fn number(message: &[u8], target: u64) -> i64 {
+    let numbers = all_fields(message).filter_map(|field| match field {
+        Ok((field, WireValue::Number(number))) if field == target => Some(number),
+        _ => None,
+    });
+    numbers.last().unwrap_or_default().cast_signed()
 }
 
 /// Formats a message of seconds and nanoseconds. An unset time has neither field.

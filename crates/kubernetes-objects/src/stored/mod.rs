@@ -1,7 +1,4 @@
 //! Decodes etcd values into objects as `kubectl get -o json` shows them.
-//!
-//! - `protobuf_to_json`, `type_table`: protobuf decoding, and the type table that drives it.
-//! - `custom_json`, `crd_conversion`: types with a custom JSON form, and CRD version conversion.
 
 mod crd_conversion;
 mod custom_json;
@@ -13,7 +10,8 @@ pub use error::{EncryptedValuePrefix, ObjectDecodeError};
 pub use protobuf_to_json::UnknownProtobufField;
 
 use crate::object_kind::{ENCRYPTED, PROTOBUF};
-use etcd_file::protobuf_wire::{WireValue, first_field, next_field};
+use custom_json::text;
+use etcd_file::protobuf_wire::{WireValue, all_fields, first_field};
 use protobuf_to_json::Decoder;
 use serde_json::{Map, Value};
 use type_table::TypeTable;
@@ -84,12 +82,8 @@ fn read_json(value: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
 /// Decodes a `runtime.Unknown`, which wraps the object with its version and kind
 /// (kubernetes/apimachinery: `pkg/runtime/generated.proto`).
 fn read_protobuf(message: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
-    let text = |bytes: Option<&[u8]>| {
-        let bytes = bytes.unwrap_or_default();
-        String::from_utf8_lossy(bytes).into_owned()
-    };
     let meta = first_field(message, 1).ok_or(ObjectDecodeError::NotAnObject)?;
-    let (api_version, kind) = (text(first_field(meta, 1)), text(first_field(meta, 2)));
+    let (api_version, kind) = (text(meta, 1), text(meta, 2));
     let content = first_field(message, 2).unwrap_or_default();
     let types = TypeTable::all();
     let mut decoder = Decoder::new(types);
@@ -109,12 +103,11 @@ fn read_protobuf(message: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
 /// Decodes only the metadata, which all kinds share, of a kind missing from the type table.
 fn read_unknown_kind(
     decoder: &mut Decoder<'static>,
-    mut content: &[u8],
+    content: &[u8],
     object: &mut Map<String, Value>,
 ) -> Result<(), ObjectDecodeError> {
-    while !content.is_empty() {
-        let (number, field, rest) = next_field(content)?;
-        content = rest;
+    for parsed in all_fields(content) {
+        let (number, field) = parsed?;
         match (number, field, decoder.types.metadata()) {
             (1, WireValue::Bytes(bytes), Some(schema)) => {
                 let mut metadata = Map::new();

@@ -5,7 +5,7 @@ use super::type_table::{Field, FieldShape, MessageType, TypeModifier, TypeTable}
 use crate::stored::custom_json::decode_special;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use etcd_file::protobuf_wire::{WireValue, next_field, varint};
+use etcd_file::protobuf_wire::{WireValue, all_fields, varint};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 
@@ -43,7 +43,7 @@ impl<'t> Decoder<'t> {
     pub(super) fn message(
         &mut self,
         schema: &'t MessageType<'t>,
-        mut bytes: &[u8],
+        bytes: &[u8],
         out: &mut Object,
     ) -> Result<(), ObjectDecodeError> {
         if self.path.len() > MAX_DEPTH {
@@ -52,9 +52,8 @@ impl<'t> Decoder<'t> {
             )));
         }
         let mut contents: Vec<Vec<WireValue<'_>>> = vec![Vec::new(); schema.fields.len()];
-        while !bytes.is_empty() {
-            let (number, content, rest) = next_field(bytes)?;
-            bytes = rest;
+        for parsed in all_fields(bytes) {
+            let (number, content) = parsed?;
             let index = schema
                 .fields
                 .iter()
@@ -101,10 +100,9 @@ impl<'t> Decoder<'t> {
     /// Resolves the type inside a shape's pointers, lists and maps.
     fn resolve_type(
         &self,
-        shape: FieldShape<'t>,
+        mut shape: FieldShape<'t>,
         within: &MessageType<'t>,
     ) -> Option<&'t MessageType<'t>> {
-        let mut shape = shape;
         while let Some((_, inner)) = shape.split_modifier() {
             shape = inner;
         }
@@ -190,12 +188,11 @@ impl<'t> Decoder<'t> {
         &mut self,
         shape: FieldShape<'t>,
         parent: &'t MessageType<'t>,
-        mut message: &[u8],
+        message: &[u8],
     ) -> Result<Value, ObjectDecodeError> {
         let mut items = Vec::new();
-        while !message.is_empty() {
-            let (number, content, rest) = next_field(message)?;
-            message = rest;
+        for parsed in all_fields(message) {
+            let (number, content) = parsed?;
             match number {
                 1 => self.add_to_list(shape, parent, content, &mut items)?,
                 _ => self.add_unknown(number, content),
@@ -212,13 +209,12 @@ impl<'t> Decoder<'t> {
     ) -> Result<Object, ObjectDecodeError> {
         let mut object = Map::new();
         for entry in entries {
-            let WireValue::Bytes(mut entry) = *entry else {
+            let WireValue::Bytes(entry) = *entry else {
                 return Err(ObjectDecodeError::corrupt("a map entry has the wrong type"));
             };
             let (mut key, mut value) = (String::new(), Vec::new());
-            while !entry.is_empty() {
-                let (number, content, rest) = next_field(entry)?;
-                entry = rest;
+            for parsed in all_fields(entry) {
+                let (number, content) = parsed?;
                 match (number, content) {
                     (1, WireValue::Bytes(name)) => key = String::from_utf8_lossy(name).into_owned(),
                     (2, content) => value.push(content),

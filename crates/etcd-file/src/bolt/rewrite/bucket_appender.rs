@@ -122,12 +122,10 @@ impl<'r, 'b, 'f> BucketAppender<'r, 'b, 'f> {
     }
 
     fn end_leaf(&mut self) -> Result<(), RewriteError> {
-        let page = self.rewrite.new.leaf(&self.leaf)?;
-        let first = self.leaf.first().map(|leaf| leaf.key.clone());
+        let leaf = self.rewrite.new.leaf(&self.leaf)?;
         self.leaf.clear();
         self.leaf_bytes = PAGE_HEADER_BYTES;
-        let key = first.unwrap_or_default();
-        self.add_leaf(BranchElement { key, page })
+        self.add_leaf(leaf)
     }
 
     fn add_leaf(&mut self, mut child: BranchElement) -> Result<(), RewriteError> {

@@ -3,9 +3,6 @@
 //! As in a bbolt transaction, existing pages are never modified: every affected page up to the root
 //! is rewritten past the high-water mark, so the database is unchanged until the metas are written.
 //! No free list is stored, so bbolt finds the orphaned pages when it opens the file.
-//!
-//! `replace_buckets` replaces small buckets, `bucket_appender` and `tree_right_edge` extend large ones, and `page_encoder` encodes
-//! the result.
 
 mod bucket_appender;
 mod error;

@@ -83,27 +83,20 @@ impl NewPages {
         check_keys(elements)?;
         let mut children = Vec::new();
         for group in split_into_pages(elements, LeafElement::bytes, self.page_size, 1) {
-            let page = self.leaf(group)?;
-            let key = group
-                .first()
-                .map(|leaf| leaf.key.clone())
-                .unwrap_or_default();
-            children.push(BranchElement { key, page });
+            children.push(self.leaf(group)?);
         }
         if children.is_empty() {
-            self.leaf(&[])
-        } else {
-            self.branches(children)
+            children.push(self.leaf(&[])?);
         }
+        self.branches(children)
     }
 
-    pub(super) fn leaf(&mut self, elements: &[LeafElement]) -> Result<u64, RewriteError> {
+    pub(super) fn leaf(&mut self, elements: &[LeafElement]) -> Result<BranchElement, RewriteError> {
         check_keys(elements)?;
         let bytes = elements.iter().map(LeafElement::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
         let id = self.next_page();
         let page = self.leaf_bytes(id, self.overflow(bytes), elements);
-        self.add(page)?;
-        Ok(id)
+        self.add(page, elements.first().map(|leaf| &leaf.key))
     }
 
     /// Adds branch levels above `children` until a single root remains, and returns it.
@@ -122,16 +115,8 @@ impl NewPages {
         &mut self,
         children: &[BranchElement],
     ) -> Result<Vec<BranchElement>, RewriteError> {
-        let mut level = Vec::new();
-        for group in split_into_pages(children, BranchElement::bytes, self.page_size, 2) {
-            let page = self.branch(group)?;
-            let key = group
-                .first()
-                .map(|child| child.key.clone())
-                .unwrap_or_default();
-            level.push(BranchElement { key, page });
-        }
-        Ok(level)
+        let groups = split_into_pages(children, BranchElement::bytes, self.page_size, 2);
+        groups.into_iter().map(|group| self.branch(group)).collect()
     }
 
     /// Moves the leading children into a new branch, if enough remain to fill another.
@@ -145,13 +130,12 @@ impl NewPages {
         }
         let groups = split_into_pages(children, BranchElement::bytes, self.page_size, 2);
         let first = groups.first().copied().unwrap_or_default();
-        let (len, key) = (first.len(), first.first().map(|child| child.key.clone()));
-        let page = self.branch(first)?;
-        children.drain(..len);
-        Ok(key.map(|key| BranchElement { key, page }))
+        let branch = self.branch(first)?;
+        children.drain(..first.len());
+        Ok(Some(branch))
     }
 
-    fn branch(&mut self, children: &[BranchElement]) -> Result<u64, RewriteError> {
+    fn branch(&mut self, children: &[BranchElement]) -> Result<BranchElement, RewriteError> {
         let bytes = children.iter().map(BranchElement::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
         let id = self.next_page();
         let mut page = self.page_header(id, FLAG_BRANCH, children.len(), self.overflow(bytes));
@@ -165,8 +149,7 @@ impl NewPages {
             key_at += child.key.len();
         }
         children.iter().for_each(|child| page.extend(&child.key));
-        self.add(page)?;
-        Ok(id)
+        self.add(page, children.first().map(|child| &child.key))
     }
 
     fn leaf_bytes(&self, id: u64, overflow: u32, elements: &[LeafElement]) -> Vec<u8> {
@@ -205,7 +188,13 @@ impl NewPages {
         self.first + (self.bytes.len() / self.page_size) as u64
     }
 
-    fn add(&mut self, page: Vec<u8>) -> Result<(), RewriteError> {
+    /// Appends a page, and returns the element that points to it.
+    fn add(
+        &mut self,
+        page: Vec<u8>,
+        first_key: Option<&Vec<u8>>,
+    ) -> Result<BranchElement, RewriteError> {
+        let id = self.next_page();
         let end = self.bytes.len() + page.len().next_multiple_of(self.page_size);
         self.bytes.extend(page);
         self.bytes.resize(end, 0);
@@ -216,7 +205,8 @@ impl NewPages {
                 found,
             });
         }
-        Ok(())
+        let key = first_key.cloned().unwrap_or_default();
+        Ok(BranchElement { key, page: id })
     }
 
     /// Builds both metas for the tree at `root`. Page 0 gets the newer transaction ID, which is
@@ -231,12 +221,8 @@ impl NewPages {
             found: old_meta.txid,
         };
         // Advance by at least two, so that both metas are newer than any in the file.
-        let txid = old_meta
-            .txid
-            .checked_add(3)
-            .map(|txid| txid & !1)
-            .filter(|txid| *txid < 1 << 62);
-        let txid = txid.ok_or(overflow)?;
+        let txid = old_meta.txid.checked_add(3).map(|txid| txid & !1);
+        let txid = txid.filter(|txid| *txid < 1 << 62).ok_or(overflow)?;
         let mut metas = vec![0; 2 * self.page_size];
         for (page, id) in (0u64..).zip([txid, txid - 1]) {
             let bytes = MetaPage {
@@ -287,14 +273,12 @@ impl BranchElement {
 }
 
 fn check_keys(elements: &[LeafElement]) -> Result<(), RewriteError> {
-    let invalid = elements
-        .iter()
-        .map(|leaf| leaf.key.len())
-        .find(|len| !(1..=MAX_KEY_BYTES as usize).contains(len));
-    match invalid {
-        Some(found) => Err(RewriteError::KeyLength { found }),
-        None => Ok(()),
+    for found in elements.iter().map(|leaf| leaf.key.len()) {
+        if !(1..=MAX_KEY_BYTES as usize).contains(&found) {
+            return Err(RewriteError::KeyLength { found });
+        }
     }
+    Ok(())
 }
 
 /// Splits elements into groups that each fit in a page where possible. Every group has at least

@@ -2,7 +2,7 @@
 
 use super::error::{MAX_IN_MEMORY_BYTES, RewriteError};
 use super::page_encoder::BranchElement;
-use crate::bolt::page::{Page, PageError, PageKind};
+use crate::bolt::page::{Page, PageError};
 use crate::bolt::{BoltFile, CursorError};
 
 /// The children of each branch, lowest level first, and the last key.
@@ -41,7 +41,7 @@ pub(super) fn leaves_before(
 ) -> Result<(), RewriteError> {
     let mut page = Page::default();
     load(bolt, &mut page, id, depth)?;
-    if page.kind == Some(PageKind::Branch) {
+    if page.is_branch {
         let children = children(bolt, &mut page)?;
         // The first child also covers keys that sort before its own.
         let before = children
@@ -52,10 +52,8 @@ pub(super) fn leaves_before(
         return subtrees
             .try_for_each(|child| leaves_before(bolt, (child.page, depth + 1), end, on_leaf));
     }
-    match (page.count > 0)
-        .then(|| key(bolt, &mut page, 0))
-        .transpose()?
-    {
+    let first = (page.count > 0).then(|| key(bolt, &mut page, 0));
+    match first.transpose()? {
         Some(key) if *key < *end => on_leaf(BranchElement { key, page: id }),
         _ => Ok(()),
     }
@@ -64,10 +62,8 @@ pub(super) fn leaves_before(
 /// Returns the last key of a tree, or `None` if its last leaf is empty.
 pub(super) fn last_key(bolt: &BoltFile<'_>, root: u64) -> Result<Option<Vec<u8>>, RewriteError> {
     let (_, mut page) = right_edge(bolt, root)?;
-    match page.count.checked_sub(1) {
-        Some(last) => Ok(Some(key(bolt, &mut page, last)?)),
-        None => Ok(None),
-    }
+    let last = page.count.checked_sub(1);
+    last.map(|last| key(bolt, &mut page, last)).transpose()
 }
 
 /// Returns the children of the rightmost branches from the root down, and the last leaf.
@@ -80,7 +76,7 @@ fn right_edge(
     let mut id = root;
     loop {
         load(bolt, &mut page, id, branches.len())?;
-        if page.kind != Some(PageKind::Branch) {
+        if !page.is_branch {
             return Ok((branches, page));
         }
         let children = children(bolt, &mut page)?;

@@ -3,20 +3,19 @@
 use super::super::error::KeyspaceError;
 use super::super::key_state::KeyMetadata;
 use super::decode_request::{Compare, Operation, Put, Range, Request, Transaction, parse_request};
-use super::keyspace_overlay::{ReplayHalt, ReplayStore, ReplayedKey, ValueLocation};
+use super::keyspace_overlay::{ReplayHalt, ReplayStore, ValueLocation};
 use crate::bolt::BoltRewrite;
-use crate::mvcc::startup_checks::{MAX_TTL_S, NO_SPACE, parse_alarm};
+use crate::mvcc::bucket_names::ALARM_BUCKET;
+use crate::mvcc::startup_checks::{CORRUPT, MAX_TTL_S, NO_SPACE, parse_alarm};
 use crate::raft::WalEntry;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 const AUTH: &[u8] = b"auth";
 const AUTH_ENABLED: &[u8] = b"authEnabled";
-const ALARM: &[u8] = b"alarm";
-const CORRUPT: u64 = 2;
 
 pub(super) struct Applier<'s, 'f> {
-    store: ReplayStore<'s, 'f>,
+    pub(super) store: ReplayStore<'s, 'f>,
     /// Leases that the WAL granted (true) or revoked (false).
     leases: BTreeMap<i64, bool>,
     /// Active alarms, as (type, member ID).
@@ -34,7 +33,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         database: &BoltRewrite<'_, '_>,
     ) -> Result<Self, KeyspaceError> {
         let mut alarms = BTreeSet::new();
-        for key in database.read(ALARM)?.keys() {
+        for key in database.read(ALARM_BUCKET)?.keys() {
             if let Ok((member, alarm)) = parse_alarm(key) {
                 alarms.insert((alarm, member));
             }
@@ -67,18 +66,16 @@ impl<'s, 'f> Applier<'s, 'f> {
         let request = parse_request(data)
             .map_err(|problem| ReplayHalt::Stop(format!("unsupported request: {problem}")))?;
         if self.has_auth && request.needs_authorization() {
-            return Err(ReplayHalt::Stop(
+            return stop(
                 "cannot determine whether the request was authorized, because etcd \
-                 authentication is enabled"
-                    .into(),
-            ));
+                 authentication is enabled",
+            );
         }
         if self.alarms_differ && request.needs_authorization() {
-            return Err(ReplayHalt::Stop(
+            return stop(
                 "cannot determine the outcome of a write, because etcd versions handle \
-                 multiple active alarms differently"
-                    .into(),
-            ));
+                 multiple active alarms differently",
+            );
         }
         if self.has_alarm(CORRUPT) && request.needs_authorization() {
             return Ok(());
@@ -111,21 +108,11 @@ impl<'s, 'f> Applier<'s, 'f> {
                 self.alarms_differ = !self.alarms.is_empty();
             }
             Request::EnableAuth => {
-                return Err(ReplayHalt::Stop(
-                    "cannot replay a request that enables authentication".into(),
-                ));
+                return stop("cannot replay a request that enables authentication");
             }
         }
         self.store.end_transaction();
         Ok(())
-    }
-
-    pub(super) fn revision(&self) -> i64 {
-        self.store.revision()
-    }
-
-    pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<ReplayedKey>>, i64) {
-        self.store.finish()
     }
 
     fn has_alarm(&self, kind: u64) -> bool {
@@ -171,11 +158,10 @@ impl<'s, 'f> Applier<'s, 'f> {
                 return Ok(());
             }
             if transaction.has_put() {
-                return Err(ReplayHalt::Stop(
+                return stop(
                     "cannot determine the outcome of a write, because etcd versions handle \
-                     nested transactions differently during a NOSPACE alarm"
-                        .into(),
-                ));
+                     nested transactions differently during a NOSPACE alarm",
+                );
             }
         }
         // All comparisons, including nested ones, are evaluated before the first write.
@@ -191,11 +177,10 @@ impl<'s, 'f> Applier<'s, 'f> {
                     }
                     let keeps = put.keeps_value || put.keeps_lease;
                     if keeps && deleted.iter().any(|range| range.contains(put.key)) {
-                        return Err(ReplayHalt::Stop(
+                        return stop(
                             "cannot replay a transaction that deletes a key and then reuses \
-                             its value or lease"
-                                .into(),
-                        ));
+                             its value or lease",
+                        );
                     }
                     needed.insert(put.key.into());
                 }
@@ -299,6 +284,10 @@ impl<'s, 'f> Applier<'s, 'f> {
             _ => true,
         })
     }
+}
+
+fn stop(reason: &str) -> Result<(), ReplayHalt> {
+    Err(ReplayHalt::Stop(reason.into()))
 }
 
 enum SelectedOperation<'t> {

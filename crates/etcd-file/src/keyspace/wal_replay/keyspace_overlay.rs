@@ -49,13 +49,13 @@ pub(super) struct ReplayStore<'s, 'f> {
     bolt: &'s BoltFile<'f>,
     base: &'s SortedKeys,
     fingerprints: &'s mut ValueFingerprinter,
-    changed: BTreeMap<Vec<u8>, Option<ReplayedKey>>,
+    pub(super) changed: BTreeMap<Vec<u8>, Option<ReplayedKey>>,
     changed_bytes: usize,
     values: Box<dyn ScratchStorage>,
     values_bytes: u64,
     /// The database's keys that are attached to leases that the WAL revokes.
     keys_of_leases: BTreeMap<i64, Vec<Vec<u8>>>,
-    revision: i64,
+    pub(super) revision: i64,
     /// The number of changes in the current transaction.
     changes: i64,
 }
@@ -114,9 +114,7 @@ impl<'s, 'f> ReplayStore<'s, 'f> {
         let Some(mut leases) = self.bolt.cursor(LEASE_BUCKET)? else {
             return Ok(false);
         };
-        let key = id.to_be_bytes();
-        leases.seek(&key)?;
-        Ok(leases.next()?.is_some_and(|item| item.key == key))
+        Ok(leases.find(&id.to_be_bytes())?.is_some())
     }
 
     pub(super) fn get(
@@ -128,11 +126,7 @@ impl<'s, 'f> ReplayStore<'s, 'f> {
                 .as_ref()
                 .map(|changed| (changed.state(key), changed.value)));
         }
-        let state = self.base.get(key)?;
-        Ok(state.map(|state| {
-            let location = ValueLocation::Record(state.mod_revision);
-            (state, location)
-        }))
+        Ok(self.base.get(key)?.map(with_location))
     }
 
     /// Calls `each` for the keys in `range`, in order, until it returns false.
@@ -162,10 +156,7 @@ impl<'s, 'f> ReplayStore<'s, 'f> {
             let next = match order {
                 Ordering::Less => {
                     let state = base.next()?.map(KeyMetadata::decode).transpose()?;
-                    state.map(|state| {
-                        let location = ValueLocation::Record(state.mod_revision);
-                        (state, location)
-                    })
+                    state.map(with_location)
                 }
                 Ordering::Equal | Ordering::Greater => {
                     if order.is_eq() {
@@ -231,10 +222,6 @@ impl<'s, 'f> ReplayStore<'s, 'f> {
                 Ok(order.then_with(|| 0.cmp(&rest.len())))
             }
         }
-    }
-
-    pub(super) fn revision(&self) -> i64 {
-        self.revision
     }
 
     /// Ends a transaction. All of its changes share one revision.
@@ -362,11 +349,12 @@ impl<'s, 'f> ReplayStore<'s, 'f> {
         });
         stored.chain(changed.map(|(key, _)| key)).cloned().collect()
     }
+}
 
-    /// Returns the changed keys and the final revision.
-    pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<ReplayedKey>>, i64) {
-        (self.changed, self.revision)
-    }
+/// Pairs a key of the database with the location of its value.
+fn with_location(state: KeyMetadata) -> (KeyMetadata, ValueLocation) {
+    let location = ValueLocation::Record(state.mod_revision);
+    (state, location)
 }
 
 fn needed_bytes(key: &[u8]) -> usize {

@@ -6,8 +6,6 @@
 //!
 //! `diff` and the database cross-check use this module. It models only keys, so a restore lets etcd
 //! replay the WAL instead. Replay never guesses: it stops at any entry whose effect is unknown.
-//!
-//! `decode_request` decodes entries, `apply` executes them, and `keyspace_overlay` holds the resulting keys.
 
 mod apply;
 mod decode_request;
@@ -111,7 +109,7 @@ pub fn replay_up_to(
     let mut applier = Applier::new(store, &rewrite)?;
     let mut failure = None;
     tail.for_each_entry(&mut |entry| {
-        if outcome.stopped.is_some() || failure.is_some() || applier.revision() >= revision {
+        if outcome.stopped.is_some() || failure.is_some() || applier.store.revision >= revision {
             return;
         }
         match applier.apply(entry) {
@@ -127,6 +125,6 @@ pub fn replay_up_to(
         return Err(error);
     }
     outcome.maybe_uncommitted = tail.uncommitted_count(outcome.entries);
-    (outcome.changed, outcome.revision) = applier.finish();
+    (outcome.changed, outcome.revision) = (applier.store.changed, applier.store.revision);
     Ok((outcome, tail.problem))
 }
