@@ -5,10 +5,9 @@ use super::plan::RestorePlan;
 use super::rewrite_database::{rewrite_pages, write_rewritten_pages};
 use super::settings::RestoreSettings;
 use crate::copy_database::{CopyMethod, clone_or_copy};
-use crate::metadata_and_cleanup;
 use crate::metadata_and_cleanup::{
-    CompletedRestore, MEMBER, MEMBER_NEW, RESTORE_METADATA_FILE, RestoreMetadata, files_in,
-    staged_segment_path,
+    CompletedRestore, MEMBER, MEMBER_NEW, RESTORE_METADATA_FILE, RestoreMetadata, check_empty,
+    files_in, staged_segment_path,
 };
 use crate::point_in_time::roll_database::move_to_recovery_point;
 use crate::verify::{VerificationMethod, verify_against_source};
@@ -73,7 +72,8 @@ struct DataDirBuilder {
 impl DataDirBuilder {
     /// Checks that the directory is empty, locks it, and removes the leftovers of a killed restore.
     fn prepare(settings: &RestoreSettings) -> Result<Self, RestoreError> {
-        metadata_and_cleanup::check_empty(&settings.data_dir, settings.wal_dir.as_deref())?;
+        let wal_dir = settings.wal_dir.as_deref();
+        check_empty(&settings.data_dir, wal_dir)?;
         let data_dir = settings.data_dir.clone();
         let is_created = data_dir.symlink_metadata().is_err();
         durable_file::create_parents(&data_dir)
@@ -82,18 +82,13 @@ impl DataDirBuilder {
         let lock = File::open(&data_dir).map_err(RestoreError::io("open", &data_dir))?;
         match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => {
-                return Err(RestoreError::Busy { path: data_dir });
-            }
+            Err(Errno::WOULDBLOCK) => return Err(RestoreError::Busy { path: data_dir }),
             Err(error) => return Err(RestoreError::io("lock", &data_dir)(error.into())),
         }
         // Another restore may have ended before the lock was taken.
-        if let Some(leftover) =
-            metadata_and_cleanup::check_empty(&data_dir, settings.wal_dir.as_deref())?
-        {
+        if let Some(leftover) = check_empty(&data_dir, wal_dir)? {
             leftover.remove()?;
         }
-        let wal_dir = settings.wal_dir.as_deref();
         Ok(DataDirBuilder {
             had_wal_dir: wal_dir.is_some_and(|dir| dir.symlink_metadata().is_ok()),
             member_new: data_dir.join(MEMBER_NEW),
@@ -120,31 +115,26 @@ impl DataDirBuilder {
         let snap = self.member_new.join("snap");
         create_dir(&snap)?;
         let db = snap.join("db");
-        let copy = clone_or_copy(&plan.source, &db, monitor)?;
-        let reader = copy.open_reader(&plan.source, &db)?;
-        let verification = verify_against_source(
-            &plan.source,
-            &reader,
-            settings.skip_hash_check,
-            &self.member_new,
-            monitor,
-        )?;
+        let (source, staging) = (&plan.source, &self.member_new);
+        let copy = clone_or_copy(source, &db, monitor)?;
+        let reader = copy.open_reader(source)?;
+        let skip_hash = settings.skip_hash_check;
+        let verification = verify_against_source(source, &reader, skip_hash, staging, monitor)?;
         let changes = NewClusterOptions {
             members: Some(plan.members.clone()),
             revision: plan.target.as_ref().map(|target| target.revision),
         };
-        let source = &plan.source;
-        let file = (&copy.file, &*db);
-        let moved = move_to_recovery_point(source, &reader.file, file, &self.member_new, monitor)?;
+        let moved = move_to_recovery_point(source, &reader.file, &copy, staging, monitor)?;
         let data = match &moved {
-            Some(moved) => moved.data(),
+            Some((file, bytes)) => LengthLimitedFile::new(file, *bytes),
             None => LengthLimitedFile::new(&reader.file, source.data_bytes),
         };
         let rewritten = rewrite_pages(&source.path, &data, &plan.facts, &changes)?;
         let rewritten_bytes = (rewritten.pages.len() + rewritten.metas.len()) as u64;
         write_rewritten_pages(&copy.file, &db, &rewritten)?;
         let copy_method = copy.method;
-        drop((reader, copy));
+        drop(reader);
+        drop(copy);
 
         self.write_metadata(plan, now, copy_method)?;
         self.write_wal(plan)?;
@@ -283,9 +273,7 @@ impl DataDirBuilder {
 
     /// Removes the partial result on a best-effort basis. The next restore removes the rest.
     fn discard(&self) {
-        if let Ok(Some(leftover)) =
-            metadata_and_cleanup::check_empty(&self.data_dir, self.wal_dir.as_deref())
-        {
+        if let Ok(Some(leftover)) = check_empty(&self.data_dir, self.wal_dir.as_deref()) {
             let _ = leftover.remove();
         }
         if self.is_created {

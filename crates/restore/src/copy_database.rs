@@ -18,7 +18,7 @@ use serde::Serialize;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The method used to create the destination file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -31,6 +31,7 @@ pub enum CopyMethod {
 
 pub(super) struct DatabaseCopy {
     pub(super) file: File,
+    pub(super) path: PathBuf,
     pub(super) method: CopyMethod,
     /// The byte ranges that were not copied because they contain only free pages.
     unused: Vec<Range<u64>>,
@@ -40,19 +41,18 @@ pub(super) struct DatabaseCopy {
 pub(super) struct DatabaseCopyReader<'s> {
     source: &'s RestoreSource,
     pub(super) file: RegularFile,
-    unused: Vec<Range<u64>>,
+    unused: &'s [Range<u64>],
 }
 
 impl DatabaseCopy {
     pub(super) fn open_reader<'s>(
-        &self,
+        &'s self,
         source: &'s RestoreSource,
-        path: &Path,
     ) -> Result<DatabaseCopyReader<'s>, RestoreError> {
         Ok(DatabaseCopyReader {
             source,
-            file: RegularFile::open(path)?,
-            unused: self.unused.clone(),
+            file: RegularFile::open(&self.path)?,
+            unused: &self.unused,
         })
     }
 }
@@ -88,21 +88,19 @@ pub(super) fn clone_or_copy(
     path: &Path,
     monitor: &dyn ProgressMonitor,
 ) -> Result<DatabaseCopy, RestoreError> {
-    let file = durable_file::create(path).map_err(RestoreError::io("create", path))?;
-    if durable_file::try_reflink(&file, &source.file).map_err(RestoreError::io("clone to", path))? {
-        return Ok(DatabaseCopy {
-            file,
-            method: CopyMethod::Clone,
-            unused: Vec::new(),
-        });
+    let mut copy = DatabaseCopy {
+        file: durable_file::create(path).map_err(RestoreError::io("create", path))?,
+        path: path.into(),
+        method: CopyMethod::Clone,
+        unused: Vec::new(),
+    };
+    let cloned = durable_file::try_reflink(&copy.file, &source.file);
+    if !cloned.map_err(RestoreError::io("clone to", path))? {
+        copy.method = CopyMethod::Copy;
+        copy.unused = find_unused_ranges(source);
+        copy_used_ranges(source, &copy, monitor)?;
     }
-    let unused = find_unused_ranges(source);
-    copy(source, &file, &unused, path, monitor)?;
-    Ok(DatabaseCopy {
-        file,
-        method: CopyMethod::Copy,
-        unused,
-    })
+    Ok(copy)
 }
 
 /// Returns the ranges that can be skipped. A corrupt database has none, which leaves it to
@@ -116,15 +114,14 @@ fn find_unused_ranges(source: &RestoreSource) -> Vec<Range<u64>> {
 }
 
 /// Copies everything except holes and `unused` ranges, syncing after each chunk.
-fn copy(
+fn copy_used_ranges(
     source: &RestoreSource,
-    file: &File,
-    unused: &[Range<u64>],
-    path: &Path,
+    copy: &DatabaseCopy,
     monitor: &dyn ProgressMonitor,
 ) -> Result<(), RestoreError> {
     const CHUNK_BYTES: u64 = 64 << 20;
-    let failed = || RestoreError::io("write", path);
+    let (file, unused) = (&copy.file, &copy.unused);
+    let failed = || RestoreError::io("write", &copy.path);
     let total_bytes = source.file.size_bytes();
     monitor.step("copy", total_bytes);
     durable_file::set_len(file, total_bytes).map_err(failed())?;

@@ -2,9 +2,10 @@
 
 use super::error::RestoreError;
 use super::settings::ObservedRevisionSources;
-use super::stopped_member_state;
-use crate::new_cluster::revision_bump;
-use crate::new_cluster::revision_bump::{BumpedRevision, ObservedRevision, RevisionBump};
+use super::stopped_member_state::StoppedMemberState;
+use crate::new_cluster::revision_bump::{
+    BumpedRevision, ObservedRevision, RevisionBump, resolve_bump,
+};
 use etcd_file::new_cluster::DatabaseInfo;
 use jiff::Timestamp;
 use policy::metadata::Level;
@@ -23,9 +24,7 @@ pub(super) fn choose_bump_target(
         _ => Vec::new(),
     };
     let (last, current) = (info.last_record, info.current_revision);
-    Ok(revision_bump::resolve_bump(
-        bump, last, current, &evidence, now,
-    )?)
+    Ok(resolve_bump(bump, last, current, &evidence, now)?)
 }
 
 fn collect_evidence(
@@ -37,10 +36,12 @@ fn collect_evidence(
         evidence.extend(change_log_evidence(repository));
     }
     if let Some(data_dir) = &sources.data_dir {
-        evidence.push(stopped_member_state::revision_evidence(
-            data_dir,
-            sources.wal_dir.as_deref(),
-        )?);
+        let member = StoppedMemberState::read(data_dir, sources.wal_dir.as_deref())?;
+        evidence.push(ObservedRevision {
+            from: format!("data directory {}", data_dir.display()),
+            revision: member.revision,
+            at: member.written_at,
+        });
     }
     Ok(evidence)
 }

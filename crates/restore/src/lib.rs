@@ -45,10 +45,8 @@ pub use etcd_file::keyspace::KeyDifferenceKind;
 pub use etcd_file::membership::StoredMember;
 
 pub use build_data_dir::{RestoreOutcome, restore};
-
-pub use data_dir_lock::is_locked;
-
 pub use copy_database::CopyMethod;
+pub use data_dir_lock::is_locked;
 pub use diff::compare::{ChangedKey, DiffKeyState, DiffSide, KeyspaceDiff, WalReplaySummary};
 pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, write_diff_json};
 pub use error::RestoreError;
@@ -72,7 +70,7 @@ pub use select_snapshot::{
 pub use settings::{ClusterIdSeed, ObservedRevisionSources, RestoreSettings, random_restore_id};
 pub use source::RestoreSource;
 pub use stopped_member_state::StoppedMemberState;
-pub use surviving_member::{EtcdBinaryProvider, SurvivingMemberData, WalReplayedDatabase};
+pub use surviving_member::{SurvivingMemberData, WalReplayedDatabase};
 pub use verify::VerificationMethod;
 pub use write_snapshot::{
     StandaloneSnapshot, TemporarySnapshot, temporary_snapshot, write_standalone_snapshot,

@@ -204,16 +204,13 @@ impl UnfinishedRestore {
         if record.wal_dir.as_deref() != Some(wal_dir) {
             return false;
         }
-        let expected = [
-            staged_segment_path(wal_dir, &record.id),
-            wal_dir.join(WalWriter::FILE_NAME),
-        ];
+        let staged = staged_segment_path(wal_dir, &record.id);
+        let segment = wal_dir.join(WalWriter::FILE_NAME);
         files_in(wal_dir).is_ok_and(|files| {
             files.iter().all(|file| {
                 // A non-empty segment belongs to an etcd member.
                 let bytes = file.metadata().map_or(u64::MAX, |file| file.len());
-                expected.iter().position(|expected| expected == file) == Some(0)
-                    || expected.contains(file) && bytes == 0
+                *file == staged || *file == segment && bytes == 0
             })
         })
     }

@@ -183,12 +183,9 @@ pub fn plan_restore(
     }
     let revision = target.as_ref().map(|target| target.revision);
     let (token, restore_id) = derive_token(&settings, &source, revision)?;
-    let mut members: Vec<_> = settings
-        .cluster
-        .members()
-        .iter()
-        .map(|(name, urls)| MemberIdentity::new(name, urls.clone(), &token))
-        .collect();
+    let members = settings.cluster.members().iter();
+    let members = members.map(|(name, urls)| MemberIdentity::new(name, urls.clone(), &token));
+    let mut members: Vec<_> = members.collect();
     members.sort_by_key(|member| member.id);
     let local = members.iter().find(|member| member.name == settings.name);
     let needed_bytes = source.data_bytes.saturating_add(OVERHEAD_BYTES);
@@ -303,10 +300,8 @@ pub(super) fn ensure_space(dir: &Path, needed_bytes: u64) -> Result<u64, Restore
 
 /// Returns the free space on the filesystem of `dir`, which need not exist yet.
 pub(super) fn free_bytes(dir: &Path) -> Result<u64, RestoreError> {
-    let existing = dir
-        .ancestors()
-        .find(|path| path.is_dir())
-        .unwrap_or(Path::new("."));
+    let existing = dir.ancestors().find(|path| path.is_dir());
+    let existing = existing.unwrap_or(Path::new("."));
     let space = FilesystemSpace::measure(existing).map_err(|error| {
         RestoreError::io("check the free space in", existing)(std::io::Error::other(error))
     })?;

@@ -17,13 +17,10 @@ pub enum RecoveryTarget {
 impl RecoveryTarget {
     /// Returns the equivalent flag of the `restore` command.
     pub fn flag(self) -> ShellCommand {
+        let flag = ShellCommand::fragment();
         match self {
-            RecoveryTarget::Time(time) => {
-                ShellCommand::fragment().option("--at", format!("{time:.0}"))
-            }
-            RecoveryTarget::Revision(revision) => {
-                ShellCommand::fragment().option("--at-revision", revision)
-            }
+            RecoveryTarget::Time(time) => flag.option("--at", format!("{time:.0}")),
+            RecoveryTarget::Revision(revision) => flag.option("--at-revision", revision),
         }
     }
 }
@@ -41,7 +38,7 @@ pub struct PointInTimeRevision {
 }
 
 /// A recovery target resolved to a backup and a revision.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ResolvedRecoveryPoint {
     pub backup: PathBuf,
     /// `None` if the backup is already at `revision`.
@@ -88,19 +85,14 @@ impl ResolvedRecoveryPoint {
     /// Returns the plan rows for the recovery point, its warnings and the data loss.
     #[must_use]
     pub fn rows(&self, zone: &TimeZone) -> Vec<[String; 2]> {
-        let at = self
-            .at
-            .map(|at| format!(" at {}", format_utc_and_local(at, zone)));
+        let at = self.at.map(|at| format_utc_and_local(at, zone));
+        let at = at.map_or_else(String::new, |at| format!(" at {at}"));
         let from = match &self.point {
             None => "directly from the backup",
             Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
             Some(_) => "from the backup and the change log",
         };
-        let summary = format!(
-            "revision {}{}, {from}",
-            self.revision,
-            at.unwrap_or_default()
-        );
+        let summary = format!("revision {}{at}, {from}", self.revision);
         let mut rows = vec![["recovery point".into(), summary]];
         if let Some(incarnation) = &self.incarnation {
             let text = format!(

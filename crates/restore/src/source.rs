@@ -104,23 +104,18 @@ impl RestoreSource {
 
     /// Reads the state of the database, with the revision of the recovery point if there is one.
     pub fn facts(&self) -> Result<DatabaseInfo, RestoreError> {
-        let info = read_database_info(&self.data(), &self.path)?;
-        Ok(match &self.point {
-            None => info,
-            Some(point) => DatabaseInfo {
-                last_record: point.revision,
-                current_revision: point.revision,
-                ..info
-            },
-        })
+        let mut info = read_database_info(&self.data(), &self.path)?;
+        if let Some(point) = &self.point {
+            info.last_record = point.revision;
+            info.current_revision = point.revision;
+        }
+        Ok(info)
     }
 
     /// Returns the cluster members that etcd would be able to decode.
     pub fn members(&self) -> Result<Vec<StoredMember>, RestoreError> {
-        let info = read_database_info(&self.data(), &self.path)?;
-        Ok(info
-            .membership
-            .map_or_else(Vec::new, |membership| membership.members))
+        let membership = self.facts()?.membership;
+        Ok(membership.map_or_else(Vec::new, |membership| membership.members))
     }
 
     /// Reads files from the backup's control-plane archive, if any. Paths have no leading slash.
@@ -140,11 +135,10 @@ impl RestoreSource {
         &self,
         read: &dyn Fn(&Path) -> io::Result<ArchivedFiles>,
     ) -> Result<ArchivedFiles, RestoreError> {
-        let (Some(record), Some(dir)) = (&self.record, self.path.parent()) else {
-            return Ok(BTreeMap::new());
-        };
-        let mut names = record.sha256.keys();
-        let Some(name) = names.find(|name| is_archive_file(name)) else {
+        let record = self.record.as_ref();
+        let name =
+            record.and_then(|record| record.sha256.keys().find(|name| is_archive_file(name)));
+        let (Some(name), Some(dir)) = (name, self.path.parent()) else {
             return Ok(BTreeMap::new());
         };
         let path = dir.join(name);

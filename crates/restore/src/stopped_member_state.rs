@@ -2,7 +2,6 @@
 
 use super::error::RestoreError;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
-use crate::new_cluster::revision_bump::ObservedRevision;
 use crate::rewrite_database::read_database_info;
 use crate::wal_files::{WAL_DIR, WalSegmentFiles, WalSummary};
 use disk::regular_file::RegularFile;
@@ -106,17 +105,4 @@ fn newest_database(
         .filter(|index| Some(*index) > current.1.consistent_index);
     let received = newer.map(|index| data_dir.join(format!("{SNAP_DIR}/{index:016x}.snap.db")));
     Ok(received.and_then(|path| open(path).ok()).unwrap_or(current))
-}
-
-/// Returns the highest revision that the replaced data directory may have reached.
-pub(super) fn revision_evidence(
-    data_dir: &Path,
-    wal_dir: Option<&Path>,
-) -> Result<ObservedRevision, RestoreError> {
-    let member = StoppedMemberState::read(data_dir, wal_dir)?;
-    Ok(ObservedRevision {
-        from: format!("data directory {}", data_dir.display()),
-        revision: member.revision,
-        at: member.written_at,
-    })
 }

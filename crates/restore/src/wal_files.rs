@@ -30,17 +30,10 @@ impl WalSegmentFiles {
                 .push((name.into_owned(), RegularFile::open(&path)?));
         }
         if log.files.is_empty() {
-            Err(RestoreError::NoWal {
-                path: wal_dir.into(),
-            })
-        } else {
-            Ok(log)
+            let path = wal_dir.into();
+            return Err(RestoreError::NoWal { path });
         }
-    }
-
-    pub(super) fn summary(&self) -> Result<WalSummary, WalError> {
-        let mut summary = WalSummary::default();
-        self.summarize(&mut summary).map(|()| summary)
+        Ok(log)
     }
 
     /// Fills in `summary`. On error, it holds everything that was read up to that point.

@@ -86,16 +86,16 @@ pub fn write_standalone_snapshot(
     let _ = durable_file::remove_file(partial);
     let created = || -> Result<_, RestoreError> {
         let copy = clone_or_copy(source, partial, monitor)?;
-        let reader = copy.open_reader(source, partial)?;
+        let reader = copy.open_reader(source)?;
         let file = &copy.file;
         let verification = verify_against_source(source, &reader, skip_hash_check, dir, monitor)?;
         let changes = NewClusterOptions {
             members: None,
             revision: target.as_ref().map(|target| target.revision),
         };
-        let moved = move_to_recovery_point(source, &reader.file, (file, partial), dir, monitor)?;
+        let moved = move_to_recovery_point(source, &reader.file, &copy, dir, monitor)?;
         let data = match &moved {
-            Some(moved) => moved.data(),
+            Some((file, bytes)) => LengthLimitedFile::new(file, *bytes),
             None => LengthLimitedFile::new(&reader.file, source.data_bytes),
         };
         let rewritten = rewrite_pages(&source.path, &data, &info, &changes)?;

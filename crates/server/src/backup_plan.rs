@@ -8,12 +8,13 @@ use policy::schedule::cron::Schedule;
 pub(crate) const DEFAULT_ORIGIN: &str = "default";
 
 /// Whether and how the server currently takes backups.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub enum BackupPlan {
     On(ScheduleAndRetention),
     /// Backups are disabled for the given reason.
     Off(String),
     /// The configuration has not been read yet.
+    #[default]
     Loading,
 }
 

@@ -23,6 +23,7 @@ use policy::schedule::defrag_window::DefragWindow;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+#[cfg(feature = "offsite")]
 use tokio::sync::watch;
 
 pub struct BackupServerOptions {
@@ -54,14 +55,12 @@ pub struct BackupServerOptions {
 
 /// Runs until `stop` is signaled. The background tasks end with the runtime.
 pub async fn run(options: BackupServerOptions, stop: StopSignal) {
-    let plan = watch::Sender::new(options.plan.clone());
-    let requests = watch::Sender::new(0);
     let config = StaticConfig {
         repository: options.backup_path.clone(),
         reserve_bytes: options.node.reserve_bytes,
         host_root: options.node.host_root.clone(),
     };
-    let state = Arc::new(ServerState::new(config, plan.subscribe()));
+    let state = Arc::new(ServerState::new(config, options.plan.clone()));
     let (scan_state, http_state) = (state.clone(), state.clone());
     supervisor::spawn("backup directory scan", move || {
         scan_state.clone().watch_repository()
@@ -89,32 +88,26 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
             ),
         }
     }
-    let write_lock = Arc::<tokio::sync::Mutex<()>>::default();
     #[cfg(feature = "offsite")]
     let uploads = watch::Sender::new(options.uploads.clone());
     #[cfg(feature = "offsite")]
     let uploader = Uploader {
         config: uploads.subscribe(),
-        backup_path: options.backup_path.clone(),
         stop: stop.clone(),
         state: state.clone(),
-        write_lock: write_lock.clone(),
     };
     #[cfg(feature = "offsite")]
     supervisor::spawn("off-site uploads", move || uploader.clone().run());
     let main_loop = MainLoop {
         node: options.node.clone(),
-        backup_path: options.backup_path.clone(),
         is_in_pod: options.is_in_pod(),
         stop,
-        requests: requests.subscribe(),
+        requests: state.requests.subscribe(),
         disk: DiskWatchdog::default(),
         hung: Mutex::default(),
         state: state.clone(),
-        write_lock,
         defragment_between: options.defragment_between,
     };
-    let plans = plan.subscribe();
     #[cfg(all(feature = "kubernetes", feature = "offsite"))]
     let spawn_extra = options.follow_target(uploads);
     #[cfg(all(feature = "kubernetes", not(feature = "offsite")))]
@@ -124,11 +117,9 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
         options.follow_backup.as_deref(),
         &options.node.node_name(),
         &state,
-        plan,
-        requests,
         spawn_extra,
     );
-    main_loop.run(plans).await;
+    main_loop.run().await;
 }
 
 impl BackupServerOptions {
@@ -151,11 +142,9 @@ impl BackupServerOptions {
         if !self.follow_offsite_target {
             return None;
         }
-        let node = self.node.node_name();
-        let credentials = self.offsite_credentials.clone();
         let target = TargetWatcher {
-            node,
-            credentials,
+            node: self.node.node_name(),
+            credentials: self.offsite_credentials.clone(),
             config: uploads,
         };
         let start = move |client: kube::Client| {

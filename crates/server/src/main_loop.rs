@@ -38,7 +38,6 @@ use tokio::sync::{Notify, watch};
 
 pub(crate) struct MainLoop {
     pub(crate) node: NodeDiscoveryOptions,
-    pub(crate) backup_path: PathBuf,
     /// Whether this server runs in a pod. A systemd service on the same node yields to a pod,
     /// because only a pod reports to the cluster.
     pub(crate) is_in_pod: bool,
@@ -49,24 +48,16 @@ pub(crate) struct MainLoop {
     /// The repositories whose disk hung during their last backup run.
     pub(crate) hung: Mutex<BTreeSet<PathBuf>>,
     pub(crate) state: Arc<ServerState>,
-    /// Held during any change to the repository, such as a backup run or a repair.
-    pub(crate) write_lock: Arc<tokio::sync::Mutex<()>>,
     /// The defragmentation window set by the flag.
     pub(crate) defragment_between: Option<DefragWindow>,
 }
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Waits for a change. Never returns if the sender has been dropped.
-async fn changed<T>(receiver: &mut watch::Receiver<T>) {
-    if receiver.changed().await.is_err() {
-        std::future::pending().await
-    }
-}
-
 impl MainLoop {
     /// Follows the current plan until the server is stopped.
-    pub(crate) async fn run(&self, mut plan: watch::Receiver<BackupPlan>) {
+    pub(crate) async fn run(&self) {
+        let mut plan = self.state.plan.subscribe();
         let mut lock = None;
         let mut requests = self.requests.clone();
         while !self.stop.is_requested() {
@@ -74,28 +65,24 @@ impl MainLoop {
             match current {
                 BackupPlan::On(settings) => {
                     let scrub = ScrubTask {
-                        backup_path: &self.backup_path,
+                        backup_path: self.state.repository(),
                         stop: &self.stop,
                         is_active: &|| self.state.is_active(),
                         on_read: &|| self.state.request_scan(),
-                        write_lock: &self.write_lock,
+                        write_lock: &self.state.write_lock,
                         max_bytes_per_s: self.node.max_bytes_per_s,
                     };
                     let change_log = ChangeLogTask {
                         node: &self.node,
-                        backup_path: &self.backup_path,
                         stop: &self.stop,
                         state: &self.state,
-                        write_lock: &self.write_lock,
                         finish: Notify::new(),
                     };
                     let mut logging =
                         pin!(supervisor::supervise("change log", || change_log.run()));
                     let defragmenter = Defragmenter {
                         node: &self.node,
-                        backup_path: &self.backup_path,
                         state: &self.state,
-                        write_lock: &self.write_lock,
                         window: self.defragment_between,
                         zone: &settings.zone,
                     };
@@ -110,14 +97,14 @@ impl MainLoop {
                 }
                 BackupPlan::Loading => tokio::select! {
                     () = self.stop.wait() => {}
-                    () = changed(&mut plan) => {}
+                    _ = plan.changed() => {}
                 },
                 BackupPlan::Off(reason) => {
                     lock = None;
                     tracing::info!("not taking backups: {reason}");
                     tokio::select! {
                         () = self.stop.wait() => {}
-                        () = changed(&mut plan) => {}
+                        _ = plan.changed() => {}
                         () = self.watch_server_lock() => {}
                     }
                 }
@@ -131,7 +118,7 @@ impl MainLoop {
         &self,
         work: impl FnOnce(&Path) -> T + Send + 'static,
     ) -> Result<T, disk::DiskHangError> {
-        let path = self.backup_path.clone();
+        let path = self.state.repository().to_path_buf();
         self.disk
             .run("opening the backup directory", move || work(&path))
             .await
@@ -169,7 +156,7 @@ impl MainLoop {
                     self.state.set_standby(true);
                     if !reported {
                         tracing::warn!(
-                            repository = %self.backup_path.display(),
+                            repository = %self.state.repository().display(),
                             "another backup server is backing up this node; standing by \
                              until it exits"
                         );
@@ -244,7 +231,7 @@ impl MainLoop {
         tracing::info!(
             schedule = schedule_text,
             timezone = zone.iana_name(),
-            repository = %self.backup_path.display(),
+            repository = %self.state.repository().display(),
             next_due = scheduler.next_due().map(tracing::field::display),
             "started"
         );
@@ -273,12 +260,12 @@ impl MainLoop {
                 }
                 SchedulerAction::Wait(duration) => tokio::select! {
                     () = self.stop.sleep(duration) => {}
-                    () = changed(plan) => return,
+                    _ = plan.changed() => return,
                     () = self.wait_for_pod_claim() => {
                         *lock = None;
                         return;
                     }
-                    () = changed(requests) => {
+                    _ = requests.changed() => {
                         if !self.ensure_server_lock(lock, plan).await {
                             return;
                         }
@@ -293,7 +280,7 @@ impl MainLoop {
                     );
                     tokio::select! {
                         () = self.stop.wait() => {}
-                        () = changed(plan) => return,
+                        _ = plan.changed() => return,
                     }
                 }
             }
@@ -303,24 +290,20 @@ impl MainLoop {
     /// Returns whether a backup was due while the server was stopped. Disk errors are left for the
     /// backup run to report.
     async fn missed_scheduled_run(&self, scheduler: &Scheduler) -> bool {
-        let path = self.backup_path.clone();
+        let path = self.state.repository().to_path_buf();
         let find_newest = move || {
             let entries =
                 Repository::open_as_owner(&path).and_then(|repository| repository.local_entries());
-            let start_times = entries.ok()?.into_iter().filter_map(|entry| {
-                let record = entry
-                    .metadata()
-                    .filter(|record| record.origin == DEFAULT_ORIGIN);
-                let started_at = record.map(|record| record.started_at);
-                started_at.filter(|at| has_passed(*at, Timestamp::now()))
-            });
-            start_times.max()
+            let entries = entries.ok()?;
+            let records = entries.iter().filter_map(|entry| entry.metadata());
+            let own = records.filter(|record| record.origin == DEFAULT_ORIGIN);
+            let start_times = own.map(|record| record.started_at);
+            start_times
+                .filter(|at| has_passed(*at, Timestamp::now()))
+                .max()
         };
-        let newest = self
-            .disk
-            .run("reading the backup directory", find_newest)
-            .await;
-        scheduler.has_missed_run(newest.ok().flatten(), Timestamp::now())
+        let newest = self.disk.run("reading the backup directory", find_newest);
+        scheduler.has_missed_run(newest.await.ok().flatten(), Timestamp::now())
     }
 
     /// Backs up each etcd instance on the node in turn. A plan change interrupts waiting, but not a
@@ -358,7 +341,7 @@ impl MainLoop {
         // share nothing and take space from the main instance's backups.
         let keep = RetentionConfig::without_tiers(keep.policy);
         let name = settings.etcd.clone().unwrap_or_default();
-        let path = Repository::additional_etcd_root(&self.backup_path, &name);
+        let path = Repository::additional_etcd_root(self.state.repository(), &name);
         let result = self.back_up_into(&path, &settings, keep).await;
         if self.stop.is_requested() {
             return;
@@ -400,7 +383,7 @@ impl MainLoop {
             );
             tokio::select! {
                 () = self.stop.sleep(delay) => {}
-                () = changed(&mut plan) => return None,
+                _ = plan.changed() => return None,
                 () = self.wait_for_pod_claim() => return None,
             }
         }
@@ -428,11 +411,8 @@ impl MainLoop {
                     return others;
                 }
                 Err(_) if self.stop.is_requested() => return None,
-                Err(RunFailure {
-                    reason,
-                    problem,
-                    skip_retry: true,
-                }) => {
+                Err(failed) if failed.skip_retry => {
+                    let (reason, problem) = (failed.reason, failed.problem);
                     tracing::error!(
                         reason = reason.name(),
                         "backup failed: {problem}; will retry at the next scheduled time"
@@ -440,9 +420,8 @@ impl MainLoop {
                     self.state.record_failure(reason, problem);
                     return others;
                 }
-                Err(RunFailure {
-                    reason, problem, ..
-                }) => {
+                Err(failed) => {
+                    let (reason, problem) = (failed.reason, failed.problem);
                     failures += 1;
                     let retry = retry_delay(failures, period);
                     if reason != FailureReason::NoEtcd || self.state.has_backup() {
@@ -460,15 +439,13 @@ impl MainLoop {
                     self.state.record_failure(reason, problem);
                     tokio::select! {
                         () = self.stop.sleep(retry) => {}
-                        () = changed(&mut plan) => return None,
+                        _ = plan.changed() => return None,
                         // The pod may have certificates that work.
                         () = self.wait_for_pod_claim() => return None,
                     }
                     // The next run takes over with a new failure count.
-                    if scheduler
-                        .next_due()
-                        .is_some_and(|due| due <= Timestamp::now())
-                    {
+                    let next_due = scheduler.next_due();
+                    if next_due.is_some_and(|due| due <= Timestamp::now()) {
                         return others;
                     }
                 }
@@ -525,7 +502,7 @@ impl MainLoop {
             reason: failed.reason.name().into(),
             problem: truncate_problem(&failed.problem),
         });
-        let path = self.backup_path.clone();
+        let path = self.state.repository().to_path_buf();
         let writing = move || record_event(&path, event);
         if let Ok(Some(problem)) = self.disk.run("writing the logbook", writing).await {
             tracing::warn!("{problem}");
@@ -538,7 +515,9 @@ impl MainLoop {
         keep: RetentionConfig,
     ) -> Result<(), RunFailure> {
         node.main.source = self.state.source.borrow().clone().or(node.main.source);
-        let result = self.back_up_into(&self.backup_path, &node.main, keep).await;
+        let result = self
+            .back_up_into(self.state.repository(), &node.main, keep)
+            .await;
         result.map_err(|error| classify(error, node.is_guessed))
     }
 
@@ -565,7 +544,7 @@ impl MainLoop {
             on_event: Arc::new(move |event: BackupRunEvent| state.record_event(&event)),
         };
         let _guard = tokio::select! {
-            guard = self.write_lock.lock() => guard,
+            guard = self.state.write_lock.lock() => guard,
             () = self.stop.wait() => return Err(BackupRunError::Stopped),
         };
         let run = AssertUnwindSafe(self.stop.run_until_stopped(runner.run(settings, keep)));

@@ -1,6 +1,8 @@
 //! Copies a node's verified backups to a volume and reports the volume's status.
 
-use crate::cluster::node_backup_status::{format_timestamp, in_cluster_client, newest_entries};
+use crate::cluster::node_backup_status::{
+    apply_patch, format_timestamp, in_cluster_client, newest_entries,
+};
 use crate::supervisor;
 use crate::tasks::scrub::ScrubTask;
 use backup::stop_signal::{StopSignal, StopSignalMonitor};
@@ -9,11 +11,11 @@ use cluster_client::error::{api_error_message, with_timeout};
 use cluster_client::object_names::VOLUME_MANAGER;
 use disk::progress::{NoopMonitor, ProgressMonitor};
 use jiff::Timestamp;
-use kube::api::{Api, Patch, PatchParams};
-use kube::{Client, Resource};
+use kube::Client;
+use kube::api::{Api, PatchParams};
 use policy::retention::rules::RetentionLimit;
 use repository::directory::Repository;
-use repository::transfer::volume_copy::{VolumeCopyOutcome, copy_new_backups};
+use repository::transfer::volume_copy::{VolumeCopyError, VolumeCopyOutcome, copy_new_backups};
 use serde_json::json;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -130,17 +132,16 @@ async fn copy_all(
             let copied = copy(&from, &to, policy, &monitor);
             (copied, read_status(&to))
         });
-        let outcome = tokio::select! {
+        let (copied, mut status) = tokio::select! {
             outcome = copying => outcome.map_err(VolumeCopyTaskError)?,
             () = stop.wait() => break,
             () = report_progress(&options.volume_path, &steps, &reported, report) => break,
         };
         drop(guard);
-        let (copied, mut status) = outcome;
-        let problem = copied.as_ref().err().cloned();
-        if let Ok(copied) = &copied {
-            log_copy_result(copied);
-        }
+        let problem = copied
+            .inspect(log_copy_result)
+            .err()
+            .map(|error| error.to_string());
         if let Some(problem) = &problem
             && *problem != reported
         {
@@ -149,19 +150,15 @@ async fn copy_all(
         reported = problem.clone().unwrap_or_default();
         status.problem = problem.or(status.problem);
         report.send_replace(status);
-        if options.once {
-            return Ok(if reported.is_empty() {
-                VolumeServerOutcome::Done
-            } else {
-                VolumeServerOutcome::CopyFailed
-            });
-        }
-        stop.sleep(if reported.is_empty() {
-            POLL_INTERVAL
+        let (outcome, delay) = if reported.is_empty() {
+            (VolumeServerOutcome::Done, POLL_INTERVAL)
         } else {
-            RETRY_DELAY
-        })
-        .await;
+            (VolumeServerOutcome::CopyFailed, RETRY_DELAY)
+        };
+        if options.once {
+            return Ok(outcome);
+        }
+        stop.sleep(delay).await;
     }
     tracing::info!("stopped");
     Ok(VolumeServerOutcome::Done)
@@ -199,14 +196,14 @@ fn copy(
     to: &Path,
     policy: RetentionLimit,
     monitor: &dyn ProgressMonitor,
-) -> Result<VolumeCopyOutcome, String> {
+) -> Result<VolumeCopyOutcome, VolumeCopyError> {
     let from = match Repository::open(from) {
         Ok(from) => from,
         // The backup server's first run creates the directory.
         Err(_) if !from.exists() => return Ok(VolumeCopyOutcome::default()),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
-    copy_new_backups(&from, to, policy, monitor).map_err(|error| error.to_string())
+    copy_new_backups(&from, to, policy, monitor)
 }
 
 fn log_copy_result(copied: &VolumeCopyOutcome) {
@@ -258,12 +255,7 @@ async fn report_status(client: Client, node: String, mut report: watch::Receiver
         if is_unchanged {
             continue;
         }
-        let patch = Patch::Apply(json!({
-            "apiVersion": NodeBackup::api_version(&()),
-            "kind": NodeBackup::kind(&()),
-            "metadata": {"name": node},
-            "status": {"volume": status},
-        }));
+        let patch = apply_patch(&node, "status", json!({"volume": status}));
         let params = PatchParams::apply(VOLUME_MANAGER).force();
         let writing = api.patch_status(&node, &params, &patch);
         let problem = match with_timeout(REQUEST_TIMEOUT, writing).await {

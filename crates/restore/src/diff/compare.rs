@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use text::hex::hex;
 
 /// One of the two sources in a comparison.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct DiffSide {
     /// The file, or the data directory.
     pub path: PathBuf,
@@ -119,11 +119,9 @@ impl KeyspaceDiff {
     ) -> Result<Self, RestoreError> {
         let mut fingerprints = ValueFingerprinter::new(kind_label);
         if wal_dir.is_some() && ![from, to].iter().any(|path| path.join(DB_FILE).exists()) {
-            return Err(RestoreError::Unreadable {
-                path: from.into(),
-                problem: "--wal-dir can only be used when one of the two paths is a data directory"
-                    .into(),
-            });
+            let problem =
+                "--wal-dir can only be used when one of the two paths is a data directory";
+            return Err(unreadable(from, problem));
         }
         let before = read_side(from, wal_dir, "old keys", &mut fingerprints, monitor)?;
         // `wal_dir` applies only to the first data directory.
@@ -165,20 +163,15 @@ fn read_side(
     let db = path.join(DB_FILE);
     if db.symlink_metadata().is_err() {
         if let (true, Some(parent)) = (path.join("snap/db").exists(), path.parent()) {
-            return Err(RestoreError::Unreadable {
-                path: path.into(),
-                problem: format!(
-                    "this path is inside a data directory; specify {} instead",
-                    parent.display()
-                ),
-            });
+            let parent = parent.display();
+            let problem = format!("this path is inside a data directory; specify {parent} instead");
+            return Err(unreadable(path, problem));
         }
         let source = RestoreSource::open(path)?;
         let keys = read_keys(&source.data(), &source.path, step, fingerprints, monitor)?;
-        let info = read_database_info(&source.data(), &source.path)?;
         let side = DiffSide {
+            revision: source.facts()?.current_revision,
             path: source.path,
-            revision: info.current_revision,
             log: None,
         };
         return Ok((side, (keys, WalReplayOutcome::default())));
@@ -188,8 +181,9 @@ fn read_side(
     }
     let wal_dir = resolve_wal_dir(path, wal_dir);
     let log = WalSegmentFiles::open(&wal_dir)?;
-    let summary = log.summary();
-    let summary = summary.map_err(|error| unusable_wal_error(path, &db, error.to_string()))?;
+    let mut summary = WalSummary::default();
+    log.summarize(&mut summary)
+        .map_err(|error| unusable_wal_error(path, &db, error.to_string()))?;
     let db = effective_database(path, db, &summary)?;
     let file = RegularFile::open(&db)?;
     check_wal_matches_database(&summary, &file, &db, path)?;
@@ -251,11 +245,9 @@ fn check_wal_matches_database(
 ) -> Result<(), RestoreError> {
     let bolt = BoltFile::open(file).map_err(RestoreError::corrupt_in(db))?;
     let rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::corrupt_in(db))?;
-    let mut members = rewrite
-        .read(b"members")
-        .map_err(RestoreError::corrupt_in(db))?;
-    let removed = rewrite.read(b"members_removed");
-    members.extend(removed.map_err(RestoreError::corrupt_in(db))?);
+    let bucket = |name: &[u8]| rewrite.read(name).map_err(RestoreError::corrupt_in(db));
+    let mut members = bucket(b"members")?;
+    members.extend(bucket(b"members_removed")?);
     let Some(id) = log.member_id.filter(|_| !members.is_empty()) else {
         return Ok(());
     };
@@ -270,14 +262,15 @@ fn check_wal_matches_database(
     Err(unusable_wal_error(data_dir, db, problem))
 }
 
+fn unreadable(path: &Path, problem: impl ToString) -> RestoreError {
+    let (path, problem) = (path.into(), problem.to_string());
+    RestoreError::Unreadable { path, problem }
+}
+
 fn unusable_wal_error(path: &Path, db: &Path, problem: String) -> RestoreError {
-    RestoreError::Unreadable {
-        path: path.into(),
-        problem: format!(
-            "{problem}; to compare without the WAL, specify {}",
-            db.display()
-        ),
-    }
+    let db = db.display();
+    let problem = format!("{problem}; to compare without the WAL, specify {db}");
+    unreadable(path, problem)
 }
 
 fn read_keys(
@@ -297,9 +290,6 @@ fn read_keys(
 fn keyspace_error(path: &Path, error: KeyspaceError) -> RestoreError {
     match error.failure() {
         Ok(failure) => RestoreError::from_failure(path, failure),
-        Err(error) => RestoreError::Unreadable {
-            path: path.into(),
-            problem: error.to_string(),
-        },
+        Err(error) => unreadable(path, error),
     }
 }

@@ -80,23 +80,16 @@ pub fn write_diff_json(
     )?;
     monitor.finish();
     let totals = json_line(&totals)?;
-    written
-        .and_then(|()| {
-            writeln!(
-                out,
-                "\n],\n\"totals\":{totals},\n\"unchanged\":{unchanged}}}"
-            )
-        })
-        .and_then(|()| out.flush())
-        .or_else(|error| match error.kind() {
-            io::ErrorKind::BrokenPipe => Ok(()),
-            _ => Err(error),
-        })?;
-    Ok(())
+    let end = format!("\n],\n\"totals\":{totals},\n\"unchanged\":{unchanged}}}");
+    let written = written.and_then(|()| writeln!(out, "{end}"));
+    match written.and_then(|()| out.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// A bounded summary of a diff, for table output.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct DiffSummary {
     /// The source before the restore.
     pub from: DiffSide,
@@ -122,12 +115,7 @@ impl DiffSummary {
         let mut summary = DiffSummary {
             from: diff.from.clone(),
             to: diff.to.clone(),
-            unchanged: 0,
-            groups: BTreeMap::new(),
-            others: DiffTotals::default(),
-            totals: DiffTotals::default(),
-            changes: Vec::new(),
-            not_shown: 0,
+            ..DiffSummary::default()
         };
         let mut add = |key: ChangedKey| {
             summary.totals.count(key.change);
@@ -146,12 +134,9 @@ impl DiffSummary {
                 summary.not_shown += 1;
             }
         };
-        let unchanged = diff.for_each_change(&mut add, monitor)?;
+        summary.unchanged = diff.for_each_change(&mut add, monitor)?;
         monitor.finish();
-        Ok(DiffSummary {
-            unchanged,
-            ..summary
-        })
+        Ok(summary)
     }
 }
 

@@ -138,13 +138,12 @@ impl InitialCluster {
         advertised: &[String],
         are_same: &dyn Fn(&[String], &[String]) -> bool,
     ) -> Result<(), InitialClusterError> {
-        let listed = self
-            .0
-            .get(name)
-            .ok_or_else(|| InitialClusterError::NameMissing {
+        let Some(listed) = self.0.get(name) else {
+            return Err(InitialClusterError::NameMissing {
                 name: name.into(),
                 names: self.0.keys().cloned().collect(),
-            })?;
+            });
+        };
         if listed == advertised || are_same(listed, advertised) {
             return Ok(());
         }

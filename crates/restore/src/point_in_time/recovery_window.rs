@@ -7,7 +7,6 @@ use change_log::{LogHistory, SegmentName, TimestampedRevision, covered_until};
 use jiff::Timestamp;
 use repository::timeline::{Timeline, TimelineBackup};
 use std::path::PathBuf;
-use text::shell::ShellCommand;
 
 /// A contiguous range of recovery points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,27 +125,10 @@ pub(super) fn suggest_nearest_points(ranges: &[RestorableRange], target: Recover
     let ends = || ranges.iter().flat_map(|range| [range.from, range.to]);
     let before = ends().filter(is_before).max_by_key(order);
     let after = ends().filter(|mark| !is_before(mark)).min_by_key(order);
-    format_suggestion(before, after)
-}
-
-pub(super) fn describe_target(target: RecoveryTarget) -> String {
-    match target {
-        RecoveryTarget::Time(time) => format!("the state at {time:.0}"),
-        RecoveryTarget::Revision(revision) => format!("revision {revision}"),
-    }
-}
-
-fn format_suggestion(
-    before: Option<TimestampedRevision>,
-    after: Option<TimestampedRevision>,
-) -> String {
     let text = |mark: TimestampedRevision| {
         let known = (mark.at != Timestamp::MIN).then(|| format!(" ({:.0})", mark.at));
-        format!(
-            "{}{}",
-            ShellCommand::fragment().option("--at-revision", mark.revision),
-            known.unwrap_or_default()
-        )
+        let flag = RecoveryTarget::Revision(mark.revision).flag();
+        format!("{flag}{}", known.unwrap_or_default())
     };
     match (before.map(text), after.map(text)) {
         (Some(before), Some(after)) => {
@@ -155,6 +137,13 @@ fn format_suggestion(
         (Some(before), None) => format!("use the most recent recovery point instead: {before}"),
         (None, Some(after)) => format!("use the earliest recovery point instead: {after}"),
         (None, None) => "there is no verified backup".into(),
+    }
+}
+
+pub(super) fn describe_target(target: RecoveryTarget) -> String {
+    match target {
+        RecoveryTarget::Time(time) => format!("the state at {time:.0}"),
+        RecoveryTarget::Revision(revision) => format!("revision {revision}"),
     }
 }
 

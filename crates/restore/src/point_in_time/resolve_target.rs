@@ -9,7 +9,6 @@ use crate::point_in_time::roll_database::uncompacted_revisions;
 use crate::recovery_target::{
     LostChanges, PointInTimeRevision, RecoveryTarget, ResolvedRecoveryPoint,
 };
-use crate::rewrite_database::read_database_info;
 use crate::source::RestoreSource;
 use change_log::LogHistory;
 use jiff::Timestamp;
@@ -35,7 +34,7 @@ fn open_named_backup(path: &Path) -> Result<BaseBackup, RestoreError> {
     let source = RestoreSource::open(path)?;
     Ok(BaseBackup {
         path: path.into(),
-        revision: read_database_info(&source.data(), &source.path)?.current_revision,
+        revision: source.facts()?.current_revision,
         at: source.record.as_ref().map(taken_at),
     })
 }
@@ -44,13 +43,9 @@ fn open_named_backup(path: &Path) -> Result<BaseBackup, RestoreError> {
 fn at_backup(base: &BaseBackup) -> ResolvedRecoveryPoint {
     ResolvedRecoveryPoint {
         backup: base.path.clone(),
-        point: None,
         revision: base.revision,
         at: base.at,
-        is_in_history: false,
-        lost: None,
-        incarnation: None,
-        other: None,
+        ..ResolvedRecoveryPoint::default()
     }
 }
 
@@ -69,11 +64,8 @@ fn find_in_uncompacted_history(
             revision,
         }),
         revision,
-        at: None,
         is_in_history: true,
-        lost: None,
-        incarnation: None,
-        other: None,
+        ..ResolvedRecoveryPoint::default()
     })
 }
 
@@ -129,14 +121,12 @@ impl PointResolver<'_> {
         if let Some(named) = &self.named {
             return vec![named.clone()];
         }
-        let bases = self
-            .timeline
-            .backups_in(incarnation)
-            .map(|backup| BaseBackup {
-                path: backup.path.clone(),
-                revision: backup.revision,
-                at: Some(backup.at),
-            });
+        let backups = self.timeline.backups_in(incarnation);
+        let bases = backups.map(|backup| BaseBackup {
+            path: backup.path.clone(),
+            revision: backup.revision,
+            at: Some(backup.at),
+        });
         bases.collect()
     }
 
@@ -279,10 +269,8 @@ impl PointResolver<'_> {
 /// log. Returns whether the server confirmed that the log is complete up to that point.
 fn request_newest_changes(repository: &Repository, requested: RecoveryTarget) -> bool {
     let log = ChangeLog::for_repository(repository);
-    let last = log
-        .list_segments()
-        .ok()
-        .and_then(|all| Some(all.last()?.name));
+    let segments = log.list_segments().unwrap_or_default();
+    let last = segments.last().map(|segment| segment.name);
     let is_beyond_log = match requested {
         RecoveryTarget::Time(time) => {
             time <= Timestamp::now() && last.is_none_or(|last| time > last.until)
@@ -317,9 +305,8 @@ pub fn resolve_recovery_point(
     if named.is_none() {
         entries.retain(|entry| can_be_of_cluster(&root.join(&entry.name)));
     }
-    if let Some(named) = named
-        .as_ref()
-        .filter(|candidate| !can_be_of_cluster(&candidate.path))
+    if let Some(named) = &named
+        && !can_be_of_cluster(&named.path)
     {
         return Err(RestoreError::Unrecoverable {
             requested: describe_target(requested),
@@ -332,11 +319,9 @@ pub fn resolve_recovery_point(
     }
     let timeline = Timeline::load(&repository, &entries)?;
     // The repository has no history, as on a new machine.
-    let standalone = named
-        .as_ref()
-        .filter(|_| timeline.incarnations().is_empty());
-    if let Some(named) =
-        standalone.filter(|named| requested == RecoveryTarget::Revision(named.revision))
+    if let Some(named) = &named
+        && timeline.incarnations().is_empty()
+        && requested == RecoveryTarget::Revision(named.revision)
     {
         return Ok(at_backup(named));
     }

@@ -1,6 +1,7 @@
 //! Rolls a copied database forward by applying the change log, or back to an earlier revision that
 //! etcd had not compacted yet.
 
+use crate::copy_database::DatabaseCopy;
 use crate::error::RestoreError;
 use crate::recovery_target::PointInTimeRevision;
 use crate::rewrite_database::write_rewritten_pages;
@@ -19,7 +20,6 @@ use etcd_file::{LengthLimitedFile, ReadAt};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 use text::escape::counted;
@@ -29,43 +29,30 @@ use text::escape::counted;
 /// s. Without a lease, their keys would never expire.
 const EXPIRED_LEASE_TTL_S: i64 = 60;
 
-/// A database that has been moved to the recovery point.
-pub(crate) struct PointInTimeDatabase {
-    file: RegularFile,
-    bytes: u64,
-}
-
-impl PointInTimeDatabase {
-    pub(crate) fn data(&self) -> LengthLimitedFile<'_> {
-        LengthLimitedFile::new(&self.file, self.bytes)
-    }
-}
-
 /// Moves the verified copy of `source` to its recovery point and checks the entire result. Returns
-/// `None` if the source has no separate recovery point.
+/// the reopened file and its data length, or `None` if the source has no separate recovery point.
 pub(crate) fn move_to_recovery_point(
     source: &RestoreSource,
     copied: &RegularFile,
-    (file, path): (&File, &Path),
+    copy: &DatabaseCopy,
     scratch_dir: &Path,
     monitor: &dyn ProgressMonitor,
-) -> Result<Option<PointInTimeDatabase>, RestoreError> {
+) -> Result<Option<(RegularFile, u64)>, RestoreError> {
     let Some(point) = &source.point else {
         return Ok(None);
     };
+    let path = &copy.path;
     let data = LengthLimitedFile::new(copied, source.data_bytes);
     let bytes = if uncompacted_revisions(source)?.contains(&point.revision) {
-        remove_changes(point.revision, &data, (file, path), EXPIRED_LEASE_TTL_S)?
+        remove_changes(point.revision, &data, copy)?
     } else {
-        add_changes(point, &data, (file, path), scratch_dir, monitor)?
+        add_changes(point, &data, copy, scratch_dir, monitor)?
     };
-    let moved = PointInTimeDatabase {
-        file: RegularFile::open(path)?,
-        bytes,
-    };
-    let (data, origin) = (moved.data(), DatabaseFileKind::Snapshot);
+    let moved = RegularFile::open(path)?;
+    let data = LengthLimitedFile::new(&moved, bytes);
+    let origin = DatabaseFileKind::Snapshot;
     match first_database_error(&data, origin, path, scratch_dir, monitor)? {
-        None => Ok(Some(moved)),
+        None => Ok(Some((moved, bytes))),
         Some(problem) => Err(RestoreError::NotReached {
             revision: point.revision,
             problem: format!("the change log is inconsistent with the backup: {problem}"),
@@ -137,11 +124,8 @@ pub fn point_in_time_caveats(
     let data = source.data();
     let database = SourceDatabase::open(&data).map_err(|error| failed(&error))?;
     let (history, mut changes) = changes_to(point, &database, &scratch_file::dir(), monitor)?;
-    while changes
-        .next()
-        .map_err(|error| map_changes_error(point, error))?
-        .is_some()
-    {}
+    let unreadable = |error| map_changes_error(point, error);
+    while changes.next().map_err(unreadable)?.is_some() {}
     let mut caveats = vec![
         "the change log does not cover etcd users and roles, so they are restored as they were \
          when the backup was taken. The same applies to leases with no attached keys"
@@ -156,12 +140,8 @@ pub fn point_in_time_caveats(
     }
     let logged = history.lease_ttls(changes.leases());
     let logged = logged.map_err(|error| failed(&error))?;
-    let unlogged = || {
-        changes
-            .leases()
-            .iter()
-            .filter(|id| !logged.contains_key(id))
-    };
+    let leases = changes.leases();
+    let unlogged = || leases.iter().filter(|id| !logged.contains_key(id));
     let in_backup = database.lease_ttls(unlogged().copied());
     let unknown = unlogged().count() - in_backup.map_err(|error| failed(&error))?.len();
     if unknown > 0 {
@@ -174,11 +154,11 @@ pub fn point_in_time_caveats(
     Ok(caveats)
 }
 
-/// Applies the changes up to `point` to `data`, the database in `file`. Returns its new length.
+/// Applies the changes up to `point` to `data`, the database in `copy`. Returns its new length.
 fn add_changes(
     point: &PointInTimeRevision,
     data: &dyn ReadAt,
-    (file, path): (&File, &Path),
+    copy: &DatabaseCopy,
     scratch_dir: &Path,
     monitor: &dyn ProgressMonitor,
 ) -> Result<u64, RestoreError> {
@@ -188,11 +168,10 @@ fn add_changes(
     let bolt = BoltFile::open(data).map_err(|error| failed(&error))?;
     let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| failed(&error))?;
     let mut appender = RollForwardWriter::new(&mut rewrite).map_err(|error| failed(&error))?;
+    let (file, path) = (&copy.file, &copy.path);
     let mut unsynced_bytes = 0;
-    while let Some((key, stored)) = changes
-        .next()
-        .map_err(|error| map_changes_error(point, error))?
-    {
+    let unreadable = |error| map_changes_error(point, error);
+    while let Some((key, stored)) = changes.next().map_err(unreadable)? {
         let full = appender.push(key, stored).map_err(|error| failed(&error))?;
         let Some(pages) = full else { continue };
         let failed = || RestoreError::io("write", path);
@@ -225,21 +204,19 @@ pub(super) fn uncompacted_revisions(source: &RestoreSource) -> Result<Range<i64>
     Ok(database.compacted().main().max(1)..database.revision().map_err(damaged)?)
 }
 
-/// Removes the changes after `revision` from `data`, the database in `file`. Returns its new
+/// Removes the changes after `revision` from `data`, the database in `copy`. Returns its new
 /// length.
 fn remove_changes(
     revision: i64,
     data: &dyn ReadAt,
-    (file, path): (&File, &Path),
-    ended_lease_ttl_s: i64,
+    copy: &DatabaseCopy,
 ) -> Result<u64, RestoreError> {
     let bolt = BoltFile::open(data).map_err(RestoreError::not_reached(revision))?;
     let mut rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::not_reached(revision))?;
-    roll_back_to(&bolt, &mut rewrite, revision, ended_lease_ttl_s)
+    roll_back_to(&bolt, &mut rewrite, revision, EXPIRED_LEASE_TTL_S)
         .map_err(RestoreError::not_reached(revision))?;
-    let rewritten = rewrite
-        .finish()
-        .map_err(RestoreError::not_reached(revision))?;
-    write_rewritten_pages(file, path, &rewritten)?;
+    let rewritten = rewrite.finish();
+    let rewritten = rewritten.map_err(RestoreError::not_reached(revision))?;
+    write_rewritten_pages(&copy.file, &copy.path, &rewritten)?;
     Ok(rewritten.new_bytes)
 }

@@ -2,11 +2,10 @@
 //! change log.
 
 use super::cross_check::ReferenceBackup;
+use super::ranking::RecoveryOptionVerdict::{Rejected, Verified};
+use super::ranking::{RecoveryOption, RecoveryOptionSource};
 use crate::plan::SourceCheckOptions;
 use crate::point_in_time::roll_database::point_in_time_caveats;
-use crate::recovery_options::ranking::{
-    RecoveryOption, RecoveryOptionSource, RecoveryOptionVerdict,
-};
 use crate::recovery_target::PointInTimeRevision;
 use crate::source::RestoreSource;
 use change_log::{LogPosition, SegmentName, covered_until};
@@ -64,25 +63,20 @@ impl CandidateBackupFilter<'_> {
             };
             match open(&entry, &path, checks, monitor) {
                 Ok((source, info)) => {
-                    let log = ChangeLog::for_repository(&repository);
                     let mut reference = ReferenceBackup {
                         source,
                         revision: info.current_revision,
                         applied: info.consistent_index,
                         rolled_forward: None,
-                        log,
+                        log: ChangeLog::for_repository(&repository),
                         segments: Vec::new(),
                     };
                     result.roll_forward(&mut reference, (self.root, &entry.name), monitor);
-                    result
-                        .options
-                        .push(backup_only(RecoveryOptionVerdict::Verified));
+                    result.options.push(backup_only(Verified));
                     result.reference = Some(reference);
                     break;
                 }
-                Err(Rejection(reason)) => result
-                    .options
-                    .push(backup_only(RecoveryOptionVerdict::Rejected(reason))),
+                Err(Rejection(reason)) => result.options.push(backup_only(Rejected(reason))),
             }
         }
         result
@@ -137,10 +131,8 @@ fn open(
     if let RepositoryEntryKind::Unreadable(problem) = &entry.kind {
         return Err(Rejection(problem.clone()));
     }
-    if let Some(missing) = entry
-        .metadata()
-        .and_then(|record| record.incomplete.clone())
-    {
+    let record = entry.metadata();
+    if let Some(missing) = record.and_then(|record| record.incomplete.clone()) {
         return Err(Rejection(missing));
     }
     let source = RestoreSource::open(path).map_err(|error| Rejection(error.reason()))?;
@@ -167,29 +159,22 @@ impl BackupRecoveryOptions {
         let Some(continuation) = find_continuation(reference) else {
             return;
         };
-        let LogContinuation {
-            intact,
-            damage,
-            last,
-        } = continuation;
+        let (intact, last) = (continuation.intact, continuation.last);
         let history = last.incarnation.number;
         let option = |revision, verdict| {
             let backup = backup.into();
             let source = RecoveryOptionSource::BackupAndChangeLog { backup, history };
             RecoveryOption::new(source, Some(revision), verdict)
         };
-        let (logged, reached) = (
-            last.to.last_complete_revision(),
-            covered_until(&intact, reference.revision),
-        );
+        let logged = last.to.last_complete_revision();
+        let reached = covered_until(&intact, reference.revision);
         self.logged = Some(logged);
         if logged > reached {
-            let reason = match damage {
+            let reason = match continuation.damage {
                 Some(damage) => damage.to_string(),
                 None => format!("the change log has a gap after revision {reached}"),
             };
-            self.options
-                .push(option(logged, RecoveryOptionVerdict::Rejected(reason)));
+            self.options.push(option(logged, Rejected(reason)));
         }
         if reached > reference.revision {
             reference.source.point = Some(PointInTimeRevision {
@@ -205,9 +190,9 @@ impl BackupRecoveryOptions {
                     Ok(caveats) => RecoveryOption {
                         time: end.map(|end| end.until),
                         caveats,
-                        ..option(reached, RecoveryOptionVerdict::Verified)
+                        ..option(reached, Verified)
                     },
-                    Err(error) => option(reached, RecoveryOptionVerdict::Rejected(error.reason())),
+                    Err(error) => option(reached, Rejected(error.reason())),
                 });
             reference.rolled_forward = reference.source.point.take();
         }
@@ -220,16 +205,10 @@ impl BackupRecoveryOptions {
 fn find_continuation(reference: &ReferenceBackup) -> Option<LogContinuation> {
     let ReferenceBackup { source, log, .. } = reference;
     let end = LogPosition::end_of(reference.revision);
-    let names: Vec<_> = log
-        .list_segments()
-        .ok()?
-        .iter()
-        .map(|segment| segment.name)
-        .collect();
-    let cluster_id = source
-        .record
-        .as_ref()
-        .map(|record| &record.member.cluster_id);
+    let segments = log.list_segments().ok()?;
+    let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
+    let record = source.record.as_ref();
+    let cluster_id = record.map(|record| &record.member.cluster_id);
     let mut histories = names
         .chunk_by(|segment, next| segment.incarnation == next.incarnation)
         .rev();

@@ -121,13 +121,9 @@ impl ReferenceBackup {
         revision: i64,
         monitor: &dyn ProgressMonitor,
     ) -> Option<(TemporarySnapshot, RestoreSource)> {
-        let point = self.rolled_forward.as_ref()?;
-        let backup = self
-            .source
-            .path
-            .parent()
-            .filter(|_| point.revision == revision)?;
-        let mut source = RestoreSource::open(backup).ok()?;
+        let point = self.rolled_forward.as_ref();
+        let point = point.filter(|point| point.revision == revision)?;
+        let mut source = RestoreSource::open(self.source.path.parent()?).ok()?;
         source.point = Some(point.clone());
         let snapshot = temporary_snapshot(&source, monitor).ok()?;
         let opened = RestoreSource::open(&snapshot.path).ok()?;
@@ -141,10 +137,8 @@ impl ReferenceBackup {
         backup_keys: &SortedKeys,
     ) -> CrossCheckResult<Option<RecoveryOptionVerdict>> {
         let no_replay = WalReplayOutcome::default();
-        let (mut member_keys, mut backup_keys) = (
-            LiveKeys::new(member_keys, &no_replay),
-            LiveKeys::new(backup_keys, &no_replay),
-        );
+        let mut member_keys = LiveKeys::new(member_keys, &no_replay);
+        let mut backup_keys = LiveKeys::new(backup_keys, &no_replay);
         let mut backup_key = next_key(&mut backup_keys)?;
         // An etcd that was reset and has since passed the backup's revision shares no key with it.
         let mut is_related = backup_key.is_none();

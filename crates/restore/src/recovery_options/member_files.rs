@@ -1,13 +1,11 @@
 //! Derives recovery options from a member's own database and WAL.
 
 use super::cross_check::ReferenceBackup;
+use super::ranking::RecoveryOptionSource::{Database, DatabaseAndPartialWal, DatabaseAndWal};
+use super::ranking::{RecoveryOption, RecoveryOptionVerdict};
 use crate::error::RestoreError;
 use crate::metadata_and_cleanup::restored_cluster_id;
 use crate::plan::SourceCheckOptions;
-use crate::recovery_options::ranking::RecoveryOptionSource::{
-    Database, DatabaseAndPartialWal, DatabaseAndWal,
-};
-use crate::recovery_options::ranking::{RecoveryOption, RecoveryOptionVerdict};
 use crate::source::RestoreSource;
 use crate::stopped_member_state::resolve_wal_dir;
 use crate::surviving_member::{
@@ -110,11 +108,8 @@ impl MemberRecoveryFiles<'_> {
         }
         if needs_database_alone {
             let verdict = validate(survivor.database(), survivor.revision);
-            options.push(RecoveryOption::new(
-                Database,
-                Some(survivor.revision),
-                verdict,
-            ));
+            let revision = Some(survivor.revision);
+            options.push(RecoveryOption::new(Database, revision, verdict));
         }
         for option in &mut options {
             option.raft_term = tail.map(|(term, _)| term).filter(|term| *term > 0);

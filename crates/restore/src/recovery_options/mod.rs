@@ -1,9 +1,7 @@
 //! Lists the sources that a node can restore from, and validates each with the restore's own
 //! checks.
 //!
-//! Options are validated newest first, and those that cannot win are skipped. `member_files` and
-//! `backups` produce the options, `cross_check` compares a member's database with a backup, and
-//! [`ranking`] picks the best option.
+//! Options are validated newest first, and those that cannot win are skipped.
 
 mod backups;
 mod cross_check;

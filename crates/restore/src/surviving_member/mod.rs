@@ -19,9 +19,6 @@ use text::escape::size;
 /// Space for the WAL segments of the replay and of the member, which have 64 MB each.
 const RESERVE_BYTES: u64 = 384 << 20;
 
-/// Returns the path of the node's etcd binary. Called only if there is something to replay.
-pub type EtcdBinaryProvider<'e> = &'e dyn Fn() -> Result<PathBuf, RestoreError>;
-
 /// A member whose database has passed the checks of a restore.
 pub struct SurvivingMemberData {
     source: RestoreSource,
@@ -73,11 +70,12 @@ impl SurvivingMemberData {
     }
 
     /// Replays the readable part of the WAL without changing the member's files. `scratch` must not
-    /// exist, and is created only if there is something to replay.
+    /// exist, and is created only if there is something to replay. Only then is `etcd` called for
+    /// the path of the node's etcd binary.
     pub fn replay_wal_tail(
         &self,
         scratch: &Path,
-        etcd: EtcdBinaryProvider<'_>,
+        etcd: &dyn Fn() -> Result<PathBuf, RestoreError>,
         monitor: &dyn ProgressMonitor,
     ) -> Result<WalReplayedDatabase, RestoreError> {
         let log = WalSegmentFiles::open(&self.wal_dir)?;

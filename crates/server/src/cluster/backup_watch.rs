@@ -14,7 +14,7 @@ use cluster_api::annotations::{
     excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
 };
 use cluster_api::resources::{BackupSpec, REQUESTED_AT};
-use cluster_api::validation::validate;
+use cluster_api::validation::{InvalidBackupSpec, validate};
 use cluster_client::watch::backup::{WatchedBackup, WatchedBackupChange, watch_backup};
 use disk::DiskWatchdog;
 use futures::StreamExt;
@@ -22,12 +22,12 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kube::Client;
 use policy::retention::tiers::{RetentionConfig, TieredRetentionSettings};
-use policy::schedule::cron::Schedule;
+use policy::schedule::cron::{ParseScheduleError, Schedule};
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use text::shell::ShellCommand;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// How often to check for a new credential file.
@@ -57,40 +57,28 @@ pub(crate) fn start(
     follow_backup: Option<&str>,
     node: &str,
     state: &Arc<ServerState>,
-    plan: watch::Sender<BackupPlan>,
-    requests: watch::Sender<u64>,
     spawn_extra: Option<ClientTaskSpawner>,
 ) {
     let watcher = BackupWatcher {
         name: follow_backup.unwrap_or(DEFAULT_ORIGIN).to_string(),
         state: state.clone(),
-        plan,
-        requests,
         requested_at: None,
         reported: String::new(),
         disk: DiskWatchdog::default(),
     };
     let node = node.to_string();
-    match follow_backup {
-        Some(_) => {
-            let dir = SidecarDir::new(state.repository());
-            let spawn_extra = spawn_extra.map(Arc::from);
-            supervisor::spawn("Backup watch", move || {
-                let (watcher, spawn_extra) = (watcher.clone(), spawn_extra.clone());
-                watcher.follow_with_credential(dir.clone(), node.clone(), spawn_extra)
-            });
-        }
-        None => {
-            if let Some(client) = node_backup_status::in_cluster_client() {
-                spawn_status_reporter(client.clone(), &node, state);
-                supervisor::spawn("backup request watch", move || {
-                    watcher.clone().follow_requests(client.clone())
-                });
-            } else {
-                // The senders must live as long as the server.
-                tokio::spawn(watcher.keep_alive());
-            }
-        }
+    if follow_backup.is_some() {
+        let dir = SidecarDir::new(state.repository());
+        let spawn_extra = spawn_extra.map(Arc::from);
+        supervisor::spawn("Backup watch", move || {
+            let (watcher, spawn_extra) = (watcher.clone(), spawn_extra.clone());
+            watcher.follow_with_credential(dir.clone(), node.clone(), spawn_extra)
+        });
+    } else if let Some(client) = node_backup_status::in_cluster_client() {
+        spawn_status_reporter(client.clone(), &node, state);
+        supervisor::spawn("backup request watch", move || {
+            watcher.clone().follow_requests(client.clone())
+        });
     }
 }
 
@@ -123,8 +111,6 @@ struct BackupWatcher {
     /// The name of the `Backup`.
     name: String,
     state: Arc<ServerState>,
-    plan: watch::Sender<BackupPlan>,
-    requests: watch::Sender<u64>,
     /// The last request that was seen.
     requested_at: Option<String>,
     /// The last problem that was logged.
@@ -141,10 +127,6 @@ enum WatchEnd {
 }
 
 impl BackupWatcher {
-    async fn keep_alive(self) {
-        std::future::pending::<()>().await;
-    }
-
     /// Follows only the annotations, for a server that is configured by flags.
     async fn follow_requests(mut self, client: Client) {
         let mut changes = watch_backup(client, &self.name).boxed();
@@ -162,7 +144,6 @@ impl BackupWatcher {
                 )),
             }
         }
-        self.keep_alive().await;
     }
 
     /// Follows the spec and annotations with the node's credential, for a server in a static pod.
@@ -172,37 +153,32 @@ impl BackupWatcher {
         node: String,
         spawn_extra: Option<Arc<SpawnClientTask>>,
     ) {
-        let last_known = match self.on_disk(&dir, SidecarDir::cached_spec).await {
-            Ok(Ok(spec)) => spec,
-            Ok(Err(problem)) | Err(problem) => {
-                tracing::warn!("{problem}");
-                None
-            }
-        };
+        let cached = self.on_disk(&dir, |dir| dir.cached_spec().map_err(io::Error::other));
+        let last_known = cached.await.unwrap_or_else(|problem| {
+            tracing::warn!("{problem}");
+            None
+        });
         if last_known.is_some() {
             tracing::info!("using the cached copy of Backup/{}", self.name);
         }
-        let annotations = self.on_disk(&dir, SidecarDir::cached_retention_tiers).await;
-        let tiers = parse_tiered_retention(&annotations.unwrap_or_default())
+        let annotations = self.on_disk(&dir, |dir| Ok(dir.cached_retention_tiers()));
+        let tiers = parse_tiered_retention(&annotations.await.unwrap_or_default())
             .unwrap_or(TieredRetentionSettings::DEFAULT);
         self.apply(last_known.as_ref(), tiers);
         let mut renewal = tokio::time::interval(RENEWAL_CHECK_INTERVAL);
         let mut tasks = ClientTasks::default();
         loop {
-            let read = self.on_disk(&dir, SidecarDir::credential).await;
-            let (credential, client) = match read.and_then(|read| connect(read, &node)) {
+            let (credential, client) = match self.connect(&dir, &node).await {
                 Ok(connected) => connected,
                 Err(problem) => {
-                    self.warn_once(&problem);
+                    self.warn_once(&problem.to_string());
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
             let report = spawn_status_reporter(client.clone(), &node, &self.state);
-            let spawn_extra = spawn_extra
-                .as_ref()
-                .map(|spawn_extra| spawn_extra(client.clone()));
-            tasks.replace([report].into_iter().chain(spawn_extra));
+            let extra = spawn_extra.as_ref().map(|spawn| spawn(client.clone()));
+            tasks.replace([report].into_iter().chain(extra));
             let outcome = self
                 .follow_until_renewed(&dir, &credential, client, &mut renewal)
                 .await;
@@ -267,11 +243,10 @@ impl BackupWatcher {
                     }
                     match credential.renew(&client).await {
                         Ok(new) => match self.on_disk(dir, move |dir| dir.store_credential(&new)).await {
-                            Ok(Ok(())) => {
+                            Ok(()) => {
                                 tracing::info!("renewed this node's credential");
                                 return WatchEnd::Renewed;
                             }
-                            Ok(Err(error)) => tracing::warn!("cannot save the renewed credential: {error}"),
                             Err(problem) => tracing::warn!("cannot save the renewed credential: {problem}"),
                         },
                         Err(problem) => tracing::warn!("cannot renew this node's credential: {problem}"),
@@ -279,7 +254,7 @@ impl BackupWatcher {
                 }
                 // An administrator may have replaced the credential.
                 _ = poll.tick() => {
-                    let read = self.on_disk(dir, SidecarDir::credential).await;
+                    let read = self.on_disk(dir, |dir| Ok(dir.credential())).await;
                     if read.is_ok_and(|read| read.is_ok_and(|now| now != *credential)) {
                         return WatchEnd::Other;
                     }
@@ -297,15 +272,14 @@ impl BackupWatcher {
 
     async fn cache_spec(&self, dir: &SidecarDir, spec: Option<BackupSpec>) {
         let storing = move |dir: &SidecarDir| dir.store_spec(spec.as_ref());
-        let stored = self.on_disk(dir, storing).await;
-        if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
+        if let Err(problem) = self.on_disk(dir, storing).await {
             tracing::warn!("cannot cache Backup/{} on disk: {problem}", self.name);
         }
     }
 
     /// Returns the tiered retention settings in effect.
     fn current_retention_tiers(&self) -> TieredRetentionSettings {
-        let plan = self.plan.borrow();
+        let plan = self.state.plan.borrow();
         plan.settings()
             .map_or(TieredRetentionSettings::DEFAULT, |settings| {
                 settings.keep.history
@@ -320,8 +294,7 @@ impl BackupWatcher {
         let mut retention = annotations.clone();
         retention.retain(|key, _| [KEEP_HOURLY, KEEP_DAILY].contains(&key.as_str()));
         let storing = move |dir: &SidecarDir| dir.store_retention_tiers(&retention);
-        let stored = self.on_disk(dir, storing).await;
-        if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
+        if let Err(problem) = self.on_disk(dir, storing).await {
             tracing::warn!("cannot save the hourly and daily retention settings: {problem}");
         }
     }
@@ -330,13 +303,30 @@ impl BackupWatcher {
     async fn on_disk<T: Send + 'static>(
         &self,
         dir: &SidecarDir,
-        work: impl FnOnce(&SidecarDir) -> T + Send + 'static,
-    ) -> Result<T, String> {
+        work: impl FnOnce(&SidecarDir) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let dir = dir.clone();
         let done = self
             .disk
             .run("accessing the sidecar's state", move || work(&dir));
-        done.await.map_err(|error| error.to_string())
+        done.await.map_err(io::Error::other)?
+    }
+
+    async fn connect(
+        &self,
+        dir: &SidecarDir,
+        node: &str,
+    ) -> io::Result<(SidecarApiCredential, Client)> {
+        let read = self.on_disk(dir, |dir| Ok(dir.credential())).await?;
+        let credential = read.map_err(|problem| {
+            let command =
+                ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
+            io::Error::other(format!(
+                "{problem}; to create the credential, run the following on the node: {command}"
+            ))
+        })?;
+        let client = credential.client().map_err(io::Error::other)?;
+        Ok((credential, client))
     }
 
     /// Applies `spec` and returns whether it is valid. An invalid spec leaves the current settings
@@ -353,7 +343,7 @@ impl BackupWatcher {
                 Err(problem) => {
                     is_valid = false;
                     let problem = format!("Backup/{} is invalid: {problem}", self.name);
-                    if self.plan.borrow().settings().is_some() {
+                    if self.state.plan.borrow().settings().is_some() {
                         self.warn_once(&format!("{problem}; using the last valid configuration"));
                         return false;
                     }
@@ -361,7 +351,7 @@ impl BackupWatcher {
                 }
             },
         };
-        self.plan.send_if_modified(|current| {
+        self.state.plan.send_if_modified(|current| {
             let is_new = !current.is_equivalent(&plan);
             if is_new {
                 *current = plan;
@@ -406,7 +396,7 @@ impl BackupWatcher {
                 "annotation {REQUESTED_AT} on Backup/{} has invalid value {short:?}: \
                  expected a timestamp such as {}",
                 self.name,
-                Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ")
+                node_backup_status::format_timestamp(Timestamp::now())
             ));
             return;
         };
@@ -420,42 +410,33 @@ impl BackupWatcher {
         // The first directory scan shows whether a backup already satisfies the request.
         self.state.wait_for_first_scan().await;
         let status = self.state.status(Timestamp::now());
-        let newest = status
-            .inventory
-            .newest
-            .as_ref()
-            .map(|record| record.started_at);
-        if newest.is_none_or(|newest| newest < requested) {
-            self.requests.send_modify(|number| *number += 1);
+        let newest = status.inventory.newest;
+        if newest.is_none_or(|newest| newest.started_at < requested) {
+            self.state.requests.send_modify(|number| *number += 1);
         }
     }
 }
 
-fn connect(
-    read: Result<SidecarApiCredential, String>,
-    node: &str,
-) -> Result<(SidecarApiCredential, Client), String> {
-    let credential = read.map_err(|problem| {
-        let command =
-            ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
-        format!("{problem}; to create the credential, run the following on the node: {command}")
-    })?;
-    let client = credential.client().map_err(|error| error.to_string())?;
-    Ok((credential, client))
+#[derive(Debug, thiserror::Error)]
+enum SpecError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidBackupSpec),
+    #[error(transparent)]
+    Schedule(#[from] ParseScheduleError),
+    #[error(transparent)]
+    TimeZone(#[from] jiff::Error),
 }
 
 fn settings_from_spec(
     name: &str,
     spec: &BackupSpec,
     tiers: TieredRetentionSettings,
-) -> Result<ScheduleAndRetention, String> {
-    let valid = validate(name, spec).map_err(|error| error.to_string())?;
-    let schedule = Schedule::parse(&valid.schedule).map_err(|error| error.to_string())?;
-    let zone = TimeZone::get(&valid.time_zone).map_err(|error| error.to_string())?;
+) -> Result<ScheduleAndRetention, SpecError> {
+    let valid = validate(name, spec)?;
     Ok(ScheduleAndRetention {
+        schedule: Schedule::parse(&valid.schedule)?,
+        zone: TimeZone::get(&valid.time_zone)?,
         schedule_text: valid.schedule,
-        schedule,
-        zone,
         keep: RetentionConfig {
             policy: valid.policy,
             history: tiers,

@@ -3,8 +3,11 @@
 
 use crate::backup_plan::BackupPlan;
 use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
-use crate::state::{AdditionalEtcdState, ServerState, ServerStatus};
-use cluster_api::conditions::StatusReason;
+use crate::state::{AdditionalEtcdState, RunStats, ServerState, ServerStatus};
+use cluster_api::conditions::StatusReason::{
+    BackupFailed, BackupRecovered, BackupRemovedForSpace, OffsiteCopyFailed, OffsiteCopyLost,
+    OffsiteCopyRecovered,
+};
 use cluster_api::resources::{
     Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, MAX_NODE_BACKUP_ENTRIES,
     MAX_OTHER_ETCD_ENTRIES, NodeBackup, NodeBackupEntry, NodeBackupStatus, NodeMember, OffsiteCopy,
@@ -21,8 +24,7 @@ use policy::failure_reason::FailureReason;
 use policy::metadata::V2_DATA_NOTE;
 use policy::schedule::freshness::Freshness;
 use repository::directory::RepositoryEntry;
-use serde_json::json;
-use std::collections::VecDeque;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,11 +67,11 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
             }
             continue;
         }
-        let status = build_status(&state);
-        let (removals, messages) = state.deleted_for_space();
+        let view = state.status(Timestamp::now());
+        let (status, attempts) = (build_status(&view), view.attempts);
         let writing = async {
             writer.write(status).await?;
-            writer.publish_removals(removals, messages).await;
+            writer.publish_removals(&attempts).await;
             Ok::<_, kube::Error>(())
         };
         match with_timeout(REQUEST_TIMEOUT, writing).await {
@@ -107,14 +109,15 @@ struct NodeBackupWriter {
 
 impl NodeBackupWriter {
     /// Publishes an event for each backup that was removed for space since the last call.
-    async fn publish_removals(&mut self, removals: u64, messages: VecDeque<String>) {
+    async fn publish_removals(&mut self, attempts: &RunStats) {
+        let (removals, messages) = (attempts.removed_for_space, &attempts.removal_messages);
         let Some(object) = &self.object else {
             return;
         };
         let new = usize::try_from(removals - self.published_removals).unwrap_or(usize::MAX);
         for note in messages.iter().skip(messages.len().saturating_sub(new)) {
             self.events
-                .warning(object, StatusReason::BackupRemovedForSpace, note)
+                .warning(object, BackupRemovedForSpace, note)
                 .await;
         }
         self.published_removals = removals;
@@ -127,41 +130,21 @@ impl NodeBackupWriter {
             return Ok(());
         }
         let params = PatchParams::apply(SERVER_MANAGER).force();
-        let (api_version, kind) = (NodeBackup::api_version(&()), NodeBackup::kind(&()));
-        let body = json!({
-            "apiVersion": api_version,
-            "kind": kind,
-            "metadata": {"name": self.node},
-            "status": status,
-        });
-        let patch = Patch::Apply(&body);
+        let patch = apply_patch(&self.node, "status", json!(status));
         let written = match self.api.patch_status(&self.node, &params, &patch).await {
             // The NodeBackup does not exist yet.
             Err(kube::Error::Api(response)) if response.code == 404 => {
-                let empty = json!({
-                    "apiVersion": api_version,
-                    "kind": kind,
-                    "metadata": {"name": self.node},
-                    "spec": {},
-                });
-                self.api
-                    .patch(&self.node, &params, &Patch::Apply(&empty))
-                    .await?;
+                let empty = apply_patch(&self.node, "spec", json!({}));
+                self.api.patch(&self.node, &params, &empty).await?;
                 self.api.patch_status(&self.node, &params, &patch).await?
             }
             other => other?,
         };
         let object = written.object_ref(&());
         let before = self.written.as_ref();
-        let backup_reasons = (StatusReason::BackupFailed, StatusReason::BackupRecovered);
-        let upload_reasons = (
-            StatusReason::OffsiteCopyFailed,
-            StatusReason::OffsiteCopyRecovered,
-        );
-        let loss_reasons = (
-            StatusReason::OffsiteCopyLost,
-            StatusReason::OffsiteCopyRecovered,
-        );
+        let backup_reasons = (BackupFailed, BackupRecovered);
+        let upload_reasons = (OffsiteCopyFailed, OffsiteCopyRecovered);
+        let loss_reasons = (OffsiteCopyLost, OffsiteCopyRecovered);
         for (event, (failed, recovered)) in [
             (backup_event(before, &status), backup_reasons),
             (upload_event(before, &status), upload_reasons),
@@ -181,6 +164,16 @@ impl NodeBackupWriter {
         self.written = Some(status);
         Ok(())
     }
+}
+
+/// Returns a patch that applies `value` to a top-level field of the node's `NodeBackup`.
+pub(crate) fn apply_patch(node: &str, field: &str, value: Value) -> Patch<Value> {
+    Patch::Apply(json!({
+        "apiVersion": NodeBackup::api_version(&()),
+        "kind": NodeBackup::kind(&()),
+        "metadata": {"name": node},
+        field: value,
+    }))
 }
 
 /// Returns whether the written status is recent enough. The change log advances every minute, and
@@ -210,11 +203,8 @@ fn backup_event(
     after: &NodeBackupStatus,
 ) -> Option<StatusEvent> {
     let failed = |status: &NodeBackupStatus| {
-        let attempt = status
-            .last_attempt
-            .as_ref()
-            .filter(|attempt| !attempt.succeeded);
-        attempt.map(|attempt| (attempt.reason.clone(), attempt.message.clone()))
+        let attempt = status.last_attempt.clone()?;
+        (!attempt.succeeded).then_some((attempt.reason, attempt.message))
     };
     match (before.and_then(failed), failed(after)) {
         // Another failure for the same reason is not a change.
@@ -258,8 +248,7 @@ fn offsite_loss_event(
     Some(StatusEvent::Failed(lost(after)?)).filter(|_| is_new)
 }
 
-fn build_status(state: &ServerState) -> NodeBackupStatus {
-    let view = state.status(Timestamp::now());
+fn build_status(view: &ServerStatus) -> NodeBackupStatus {
     let kept: u64 = view.inventory.lineages.values().sum();
     let settings = view.plan.settings();
     NodeBackupStatus {
@@ -269,21 +258,21 @@ fn build_status(state: &ServerState) -> NodeBackupStatus {
             .and_then(|active| active.zone.iana_name())
             .unwrap_or("UTC")
             .into(),
-        member: member_role(&view),
+        member: member_role(view),
         last_verified: view.inventory.entries.first().map(to_backup_entry),
-        last_attempt: last_attempt_status(&view),
-        problem: most_urgent_problem(&view),
+        last_attempt: last_attempt_status(view),
+        problem: most_urgent_problem(view),
         next_due: view.next_due.map(|due| due.to_string()),
         kept: saturating_i64(kept),
-        history: tiered_retention_status(&view),
-        change_log: change_log_status(&view),
+        history: tiered_retention_status(view),
+        change_log: change_log_status(view),
         unreadable: saturating_i64(view.inventory.unreadable.len() as u64),
         backups: view.inventory.listed().map(to_backup_entry).collect(),
         // Another process reports the volume's status.
         volume: None,
-        offsite: offsite_status(&view),
-        next_upgrade: next_upgrade(&view),
-        former_clusters: previous_cluster_statuses(&view),
+        offsite: offsite_status(view),
+        next_upgrade: next_upgrade(view),
+        former_clusters: previous_cluster_statuses(view),
         other_etcds: view
             .others
             .iter()
@@ -388,17 +377,13 @@ fn cluster_changed(view: &ServerStatus) -> Option<String> {
 }
 
 fn previous_cluster_statuses(view: &ServerStatus) -> Vec<FormerClusterStatus> {
-    let previous = view
-        .inventory
-        .previous_clusters
-        .iter()
-        .take(MAX_PREVIOUS_CLUSTERS);
+    let previous = view.inventory.previous_clusters.iter();
     let previous = previous.map(|previous| FormerClusterStatus {
         newest_backup: previous.backup.clone(),
         description: truncate_message(previous.description.clone()),
         ended_at: format_timestamp(previous.ended),
     });
-    previous.collect()
+    previous.take(MAX_PREVIOUS_CLUSTERS).collect()
 }
 
 fn most_urgent_problem(view: &ServerStatus) -> Option<String> {
@@ -454,15 +439,11 @@ fn upload_problem(view: &ServerStatus) -> Option<String> {
 }
 
 fn next_upgrade(view: &ServerStatus) -> Option<UpgradeStatus> {
-    let readiness = view.next_upgrade.as_ref()?;
+    let readiness = view.next_upgrade.clone()?;
+    let blocked_by = readiness.blocked_by.into_iter();
     Some(UpgradeStatus {
-        to: readiness.to.clone(),
-        blocked_by: readiness
-            .blocked_by
-            .iter()
-            .cloned()
-            .map(truncate_message)
-            .collect(),
+        to: readiness.to,
+        blocked_by: blocked_by.map(truncate_message).collect(),
         checked_at: format_timestamp(readiness.checked_at),
     })
 }

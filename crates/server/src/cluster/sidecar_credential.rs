@@ -37,6 +37,19 @@ const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// A token is renewed after 1/30 of its lifetime, which may be shorter than requested.
 const RENEWAL_DIVISOR: i32 = 30;
 
+/// A file in the state directory that cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SidecarFileError {
+    #[error("cannot read credential file {0}: {1}")]
+    ReadCredential(PathBuf, io::Error),
+    #[error("{0} is not a valid etcd-lifeboat credential file")]
+    InvalidCredential(PathBuf),
+    #[error("cannot read the cached Backup resource from {0}: {1}; waiting for the API server")]
+    ReadSpec(PathBuf, io::Error),
+    #[error("cannot parse the cached Backup resource in {0}: {1}; waiting for the API server")]
+    InvalidSpec(PathBuf, serde_json::Error),
+}
+
 /// The state directory of a server in a static pod.
 #[derive(Debug, Clone)]
 pub(crate) struct SidecarDir(PathBuf);
@@ -66,46 +79,26 @@ impl SidecarDir {
         SidecarDir(backups.join(DIRECTORY))
     }
 
-    fn credential_path(&self) -> PathBuf {
-        self.0.join(CREDENTIAL_FILE)
-    }
-
-    pub(crate) fn credential(&self) -> Result<SidecarApiCredential, String> {
-        let path = self.credential_path();
+    pub(crate) fn credential(&self) -> Result<SidecarApiCredential, SidecarFileError> {
+        let path = self.0.join(CREDENTIAL_FILE);
         let bytes = read_small(&path, MAX_BYTES)
-            .map_err(|error| format!("cannot read credential file {}: {error}", path.display()))?;
+            .map_err(|error| SidecarFileError::ReadCredential(path.clone(), error))?;
         // Discard the parser's error, which could quote the token.
-        serde_json::from_slice(&bytes).map_err(|_| {
-            format!(
-                "{} is not a valid etcd-lifeboat credential file",
-                path.display()
-            )
-        })
+        serde_json::from_slice(&bytes).map_err(|_| SidecarFileError::InvalidCredential(path))
     }
 
     pub(crate) fn store_credential(&self, credential: &SidecarApiCredential) -> io::Result<()> {
         self.store(CREDENTIAL_FILE, &serde_json::to_vec_pretty(credential)?)
     }
 
-    pub(crate) fn cached_spec(&self) -> Result<Option<BackupSpec>, String> {
+    pub(crate) fn cached_spec(&self) -> Result<Option<BackupSpec>, SidecarFileError> {
         let path = self.0.join(SPEC_FILE);
         let bytes = match read_small(&path, MAX_BYTES) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => {
-                return Err(format!(
-                    "cannot read the cached Backup resource from {}: {error}; waiting for \
-                     the API server",
-                    path.display()
-                ));
-            }
+            Err(error) => return Err(SidecarFileError::ReadSpec(path, error)),
         };
-        serde_json::from_slice(&bytes).map_err(|error| {
-            format!(
-                "cannot parse the cached Backup resource in {}: {error}; waiting for the API server",
-                path.display()
-            )
-        })
+        serde_json::from_slice(&bytes).map_err(|error| SidecarFileError::InvalidSpec(path, error))
     }
 
     /// Caches the spec if it has changed.
@@ -251,7 +244,7 @@ impl SidecarApiCredential {
     pub fn install(&self, backup_path: &Path) -> Result<PathBuf, SidecarCredentialError> {
         Repository::create(backup_path)?;
         let dir = SidecarDir::new(backup_path);
-        let path = dir.credential_path();
+        let path = dir.0.join(CREDENTIAL_FILE);
         match dir.store_credential(self) {
             Ok(()) => Ok(path),
             Err(source) => Err(SidecarCredentialError::Write { path, source }),

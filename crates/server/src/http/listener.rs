@@ -5,7 +5,7 @@
 use crate::http::openmetrics;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -41,13 +41,10 @@ pub(crate) async fn serve(address: SocketAddr, endpoints: Arc<impl Endpoints>) {
         let Ok(permit) = connections.clone().acquire_owned().await else {
             return;
         };
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(_) => {
-                // For example, too many open files. If that persists, backups fail and report it.
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                continue;
-            }
+        let Ok((stream, _)) = listener.accept().await else {
+            // For example, too many open files. If that persists, backups fail and report it.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            continue;
         };
         let endpoints = endpoints.clone();
         tokio::spawn(async move {
@@ -141,10 +138,8 @@ pub(crate) fn text_response(status: StatusCode, body: String) -> Response<Full<B
 fn response(status: StatusCode, media_type: &'static str, body: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(
-        CONTENT_TYPE,
-        hyper::header::HeaderValue::from_static(media_type),
-    );
+    let media_type = HeaderValue::from_static(media_type);
+    response.headers_mut().insert(CONTENT_TYPE, media_type);
     response
 }
 

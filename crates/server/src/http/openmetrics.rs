@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Registry;
@@ -19,13 +20,9 @@ pub(crate) fn encode_text(view: impl Collector) -> Result<String, fmt::Error> {
 }
 
 /// Writes metrics in sequence. A gauge whose value is `None` is omitted.
-pub(crate) struct MetricsWriter<'e>(DescriptorEncoder<'e>);
+pub(crate) struct MetricsWriter<'e>(pub(crate) DescriptorEncoder<'e>);
 
-impl<'e> MetricsWriter<'e> {
-    pub(crate) fn new(encoder: DescriptorEncoder<'e>) -> Self {
-        MetricsWriter(encoder)
-    }
-
+impl MetricsWriter<'_> {
     pub(crate) fn family<M: EncodeMetric + TypedMetric>(
         &mut self,
         name: &str,
@@ -37,6 +34,13 @@ impl<'e> MetricsWriter<'e> {
             value.encode(metric.encode_family(&labels)?)?;
         }
         Ok(())
+    }
+
+    /// Writes a counter of successes and failures.
+    pub(crate) fn outcomes(&mut self, name: &str, help: &str, counts: (u64, u64)) -> fmt::Result {
+        let counter = |outcome, count| ([("outcome", outcome)], ConstCounter::new(count));
+        let counters = [counter("success", counts.0), counter("failure", counts.1)];
+        self.family(name, help, counters)
     }
 
     pub(crate) fn gauge(&mut self, name: &str, help: &str, value: Option<f64>) -> fmt::Result {

@@ -17,14 +17,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 
-fn failure_reasons() -> impl Iterator<Item = FailureReason> {
-    let all = FailureReason::ALL.iter().copied();
-    all.filter(|reason| *reason != FailureReason::Stopped)
-}
-
 impl Collector for ServerStatus {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
-        let mut out = MetricsWriter::new(encoder);
+        let mut out = MetricsWriter(encoder);
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         out.family(
             "build_info",
@@ -67,18 +62,16 @@ impl ServerStatus {
     fn encode_attempts(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         let attempts = &self.attempts;
         let failures = attempts.failures.values().sum::<u64>();
-        out.family(
-            "runs",
-            "Total number of backup runs, by outcome",
-            [("success", attempts.successes), ("failure", failures)]
-                .map(|(outcome, count)| ([("outcome", outcome)], ConstCounter::new(count))),
-        )?;
+        let help = "Total number of backup runs, by outcome";
+        out.outcomes("runs", help, (attempts.successes, failures))?;
+        let reasons = FailureReason::ALL.iter().copied();
+        let reasons = reasons.filter(|reason| *reason != FailureReason::Stopped);
         out.family(
             "failures",
             "Total number of failed backup runs, by reason",
             // Export every reason from the start, because Prometheus sees no increase in a counter
             // whose first value is 1.
-            failure_reasons().map(|reason| {
+            reasons.map(|reason| {
                 let count = attempts.failures.get(&reason).copied().unwrap_or_default();
                 ([("reason", reason.name())], ConstCounter::new(count))
             }),
@@ -147,10 +140,8 @@ impl ServerStatus {
             "last_run_step_seconds",
             "Duration of each step of the most recent verified backup",
             newest.took_ms.iter().map(|(step, ms)| {
-                (
-                    [("step", step.as_str())],
-                    ConstGauge::new(*ms as f64 / 1000.0),
-                )
+                let took_s = *ms as f64 / 1000.0;
+                ([("step", step.as_str())], ConstGauge::new(took_s))
             }),
         )?;
         out.gauge(
@@ -256,16 +247,13 @@ impl ServerStatus {
     }
 
     fn encode_other_etcds(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
-        let etcds = || {
-            self.others
-                .iter()
-                .map(|etcd| ([("etcd", etcd.name.as_str())], etcd))
-        };
+        let etcds = self.others.iter();
+        let etcds = etcds.map(|etcd| ([("etcd", etcd.name.as_str())], etcd));
         out.family(
             "other_etcd_stale_at_timestamp_seconds",
             "Time when the most recent verified backup will be considered stale, for each \
              additional etcd instance on this node (0 if no verified backup exists)",
-            etcds().filter_map(|(label, etcd)| {
+            etcds.clone().filter_map(|(label, etcd)| {
                 let at = etcd.freshness.and_then(stale_at)?;
                 Some((label, ConstGauge::new(at)))
             }),
@@ -273,7 +261,7 @@ impl ServerStatus {
         out.family(
             "other_etcd_backups",
             "Number of verified backups of an additional etcd instance on this node",
-            etcds().map(|(label, etcd)| (label, ConstGauge::new(etcd.kept))),
+            etcds.map(|(label, etcd)| (label, ConstGauge::new(etcd.kept))),
         )
     }
 
@@ -307,19 +295,17 @@ impl ServerStatus {
     }
 
     fn encode_repository(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
+        let lineages = self.inventory.lineages.iter();
         out.family(
             "backups",
             "Number of verified backups, by origin and cluster",
-            self.inventory
-                .lineages
-                .iter()
-                .map(|((origin, cluster_id), count)| {
-                    let labels = [
-                        ("origin", origin.as_str()),
-                        ("cluster_id", cluster_id.as_str()),
-                    ];
-                    (labels, ConstGauge::new(*count))
-                }),
+            lineages.map(|((origin, cluster_id), count)| {
+                let labels = [
+                    ("origin", origin.as_str()),
+                    ("cluster_id", cluster_id.as_str()),
+                ];
+                (labels, ConstGauge::new(*count))
+            }),
         )?;
         out.gauge(
             "unreadable_backups",
@@ -349,15 +335,12 @@ impl ServerStatus {
                 flag(newest.archive_missing.is_empty() && !self.has_wrong_token())
             }),
         )?;
+        let previous = self.inventory.recent_previous_cluster(Timestamp::now());
         out.gauge(
             "cluster_changed",
             "Whether etcd was reset or restored in the last 7 days and backups taken before \
              the reset or restore still exist",
-            flag(
-                self.inventory
-                    .recent_previous_cluster(Timestamp::now())
-                    .is_some(),
-            ),
+            flag(previous.is_some()),
         )?;
         out.gauge(
             "history_backups",

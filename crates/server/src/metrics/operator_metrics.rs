@@ -8,6 +8,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -36,10 +37,19 @@ fn gauge(value: bool) -> ConstGauge<u64> {
     ConstGauge::new(u64::from(value))
 }
 
+/// Pairs each value with a label set that has its key as `label`.
+fn labeled<'m, V>(
+    label: &'m str,
+    map: &'m BTreeMap<String, V>,
+) -> impl Iterator<Item = ([(&'m str, &'m str); 1], &'m V)> {
+    map.iter()
+        .map(move |(key, value)| ([(label, &**key)], value))
+}
+
 impl Collector for OperatorCollector {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let state = &self.0;
-        let mut out = MetricsWriter::new(encoder);
+        let mut out = MetricsWriter(encoder);
         out.gauge(
             "operator_leader",
             "Whether this replica is the active operator",
@@ -80,12 +90,7 @@ impl Collector for OperatorCollector {
              the operator log for details",
             number(state.unreadable.len() as u64),
         )?;
-        let backups = || {
-            state
-                .backups
-                .iter()
-                .map(|(name, backup)| ([("backup", name.as_str())], backup))
-        };
+        let backups = || labeled("backup", &state.backups);
         out.family(
             "operator_backup_reconciled",
             "Whether the operator successfully reconciled the Backup resource",
@@ -96,12 +101,7 @@ impl Collector for OperatorCollector {
             "Whether the backups configured by the Backup resource are up to date",
             backups().filter_map(|(labels, backup)| Some((labels, gauge(backup.fresh?)))),
         )?;
-        let nodes = || {
-            state
-                .nodes
-                .iter()
-                .map(|(name, node)| ([("node", name.as_str())], node))
-        };
+        let nodes = || labeled("node", &state.nodes);
         out.family(
             "operator_node_applicable",
             "Whether the control-plane node has an etcd member to back up",
@@ -125,10 +125,7 @@ impl Collector for OperatorCollector {
         out.family(
             "operator_volume_copied",
             "Whether the node's backup volume is healthy (0 if backups cannot be copied to it)",
-            state
-                .volumes
-                .iter()
-                .map(|(node, copied)| ([("node", node.as_str())], gauge(*copied))),
+            labeled("node", &state.volumes).map(|(labels, copied)| (labels, gauge(*copied))),
         )?;
         out.family(
             "operator_requests",

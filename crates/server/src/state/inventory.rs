@@ -1,13 +1,11 @@
 //! Summarizes the contents of the repository as of the last scan, including previous clusters.
 
-use crate::backup_plan::DEFAULT_ORIGIN;
-use jiff::tz::TimeZone;
+use crate::backup_plan::{DEFAULT_ORIGIN, ScheduleAndRetention};
+use crate::supervisor::locked;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::BackupMetadata;
 use policy::retention::tiers::TieredBackupCost;
-use policy::schedule::cron::Schedule;
-use policy::schedule::freshness;
-use policy::schedule::freshness::Freshness;
+use policy::schedule::freshness::{Freshness, evaluate_freshness};
 use repository::change_log::ChangeLogCoverage;
 use repository::directory::{
     FilesystemSpace, Repository, RepositoryEntry, RepositoryEntryKind, describe_imported,
@@ -15,7 +13,7 @@ use repository::directory::{
 use repository::prune::tiered_retention_cost;
 use repository::timeline::Timeline;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// How many of the newest backups are kept in memory for the `NodeBackup`.
 pub(crate) const MAX_LISTED_BACKUPS: usize = 20;
@@ -69,7 +67,7 @@ pub(crate) struct Inventory {
     pub(crate) changes: Option<ChangeLogCoverage>,
     pub(crate) previous_clusters: Vec<PreviousCluster>,
     /// The inventories of additional etcd instances, by instance name.
-    pub(crate) others: BTreeMap<String, Box<Inventory>>,
+    pub(crate) others: BTreeMap<String, Inventory>,
 }
 
 /// A timestamp further in the future than this means that a clock is or was wrong.
@@ -105,27 +103,22 @@ pub(crate) fn build_inventory(
         ..Inventory::default()
     };
     for entry in entries {
+        let named = |problem: &String| (entry.name.clone(), problem.clone());
         if let RepositoryEntryKind::Unreadable(problem) = &entry.kind {
-            inventory
-                .unreadable
-                .push((entry.name.clone(), problem.clone()));
+            inventory.unreadable.push(named(problem));
         }
         inventory.held += u64::from(entry.held);
         let (Some(record), Some(candidate)) = (entry.metadata(), entry.candidate()) else {
             continue;
         };
         if let Some(problem) = record.damage.as_ref().or(record.incomplete.as_ref()) {
-            inventory
-                .unreadable
-                .push((entry.name.clone(), problem.clone()));
+            inventory.unreadable.push(named(problem));
         }
         if let Some(reason) = &record.not_restorable
             && inventory.entries.is_empty()
             && !entry.is_imported()
         {
-            inventory
-                .not_restorable
-                .push((entry.name.clone(), reason.clone()));
+            inventory.not_restorable.push(named(reason));
         }
         if !candidate.verified {
             continue;
@@ -172,21 +165,17 @@ impl Inventory {
         self.entries.iter().chain(imported).take(MAX_LISTED_BACKUPS)
     }
 
-    pub(crate) fn freshness(
-        &self,
-        schedule: &Schedule,
-        zone: &TimeZone,
-        now: Timestamp,
-    ) -> Freshness {
+    pub(crate) fn freshness(&self, settings: &ScheduleAndRetention, now: Timestamp) -> Freshness {
         let newest = self.newest.as_ref().map(|record| record.finished_at);
-        freshness::evaluate_freshness(schedule, zone, newest, newest.unwrap_or(now), now)
+        let (schedule, zone) = (&settings.schedule, &settings.zone);
+        evaluate_freshness(schedule, zone, newest, newest.unwrap_or(now), now)
     }
 
     /// Returns a previous cluster that ended recently, if there is one.
     pub(crate) fn recent_previous_cluster(&self, now: Timestamp) -> Option<&PreviousCluster> {
         self.previous_clusters
             .iter()
-            .find(|previous| previous.ended_recently(now))
+            .find(|previous| now.duration_since(previous.ended) < REPORT_PERIOD)
     }
 }
 
@@ -200,12 +189,6 @@ pub(crate) struct PreviousCluster {
     /// A description of the incarnation for the user.
     pub(crate) description: String,
     pub(crate) ended: Timestamp,
-}
-
-impl PreviousCluster {
-    pub(crate) fn ended_recently(&self, now: Timestamp) -> bool {
-        now.duration_since(self.ended) < REPORT_PERIOD
-    }
 }
 
 /// Caches the previous clusters by the list of backup names, which determines them.
@@ -224,25 +207,19 @@ impl PreviousClusterCache {
         let entries = &local.cloned().collect::<Vec<_>>();
         let backups = entries.iter().filter(|entry| entry.metadata().is_some());
         let names: Vec<_> = backups.map(|entry| entry.name.clone()).collect();
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = locked(&self.0);
         if cache.0 != names
             && let Ok(timeline) = Timeline::load(repository, entries)
         {
-            let previous = timeline
-                .incarnations()
-                .into_iter()
-                .filter_map(|(_, incarnation)| {
-                    let backup = incarnation
-                        .newest
-                        .clone()
-                        .filter(|_| !incarnation.is_running)?;
-                    let (ended, incarnation) = (incarnation.until, incarnation.to_string());
-                    Some(PreviousCluster {
-                        backup,
-                        description: incarnation,
-                        ended,
-                    })
-                });
+            let incarnations = timeline.incarnations().into_iter();
+            let ended = incarnations.filter(|(_, incarnation)| !incarnation.is_running);
+            let previous = ended.filter_map(|(_, incarnation)| {
+                Some(PreviousCluster {
+                    backup: incarnation.newest.clone()?,
+                    description: incarnation.to_string(),
+                    ended: incarnation.until,
+                })
+            });
             *cache = (names, previous.collect());
         }
         cache.1.clone()

@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -47,6 +47,7 @@ const MAX_DELETION_MESSAGES: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Settings that do not change while the server runs.
+#[derive(Default)]
 pub(crate) struct StaticConfig {
     pub(crate) repository: PathBuf,
     /// The free space to maintain, if configured.
@@ -116,9 +117,14 @@ pub(crate) struct ServerStatus {
     pub(crate) next_upgrade: Option<UpgradeReadiness>,
 }
 
+#[derive(Default)]
 pub(crate) struct ServerState {
     config: StaticConfig,
-    plan: watch::Receiver<BackupPlan>,
+    pub(crate) plan: watch::Sender<BackupPlan>,
+    /// Changes when an on-demand backup is requested.
+    pub(crate) requests: watch::Sender<u64>,
+    /// Held during any change to the repository, such as a backup run or a repair.
+    pub(crate) write_lock: Arc<tokio::sync::Mutex<()>>,
     standby: AtomicBool,
     /// Whether the server lock has been checked at least once.
     lock_checked: AtomicBool,
@@ -142,24 +148,11 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    pub(crate) fn new(config: StaticConfig, plan: watch::Receiver<BackupPlan>) -> Self {
+    pub(crate) fn new(config: StaticConfig, plan: BackupPlan) -> Self {
         ServerState {
             config,
-            plan,
-            standby: AtomicBool::new(false),
-            lock_checked: AtomicBool::new(false),
-            state: Mutex::default(),
-            used: Mutex::default(),
-            previous_clusters: PreviousClusterCache::default(),
-            other_runs: Mutex::default(),
-            offsite: Mutex::default(),
-            change_log_exclusions: Mutex::default(),
-            change_log_problem: Mutex::default(),
-            defragment: DefragmentState::default(),
-            source: watch::Sender::new(None),
-            next_upgrade: Mutex::default(),
-            changed: Notify::new(),
-            scanned: watch::Sender::new(false),
+            plan: watch::Sender::new(plan),
+            ..ServerState::default()
         }
     }
 
@@ -170,10 +163,6 @@ impl ServerState {
 
     pub(crate) fn repository(&self) -> &Path {
         &self.config.repository
-    }
-
-    pub(crate) fn plan(&self) -> BackupPlan {
-        self.plan.borrow().clone()
     }
 
     pub(crate) async fn wait_for_first_scan(&self) {
@@ -279,26 +268,15 @@ impl ServerState {
             let attempts = &mut self.state().0;
             attempts.removed_for_space += 1;
             attempts.removal_messages.push_back(event.to_string());
-            while attempts.removal_messages.len() > MAX_DELETION_MESSAGES {
+            if attempts.removal_messages.len() > MAX_DELETION_MESSAGES {
                 attempts.removal_messages.pop_front();
             }
             self.changed.notify_one();
         }
     }
 
-    /// Returns how many verified backups were deleted for space, and the latest messages about
-    /// them.
-    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
-    pub(crate) fn deleted_for_space(&self) -> (u64, VecDeque<String>) {
-        let attempts = &self.state().0;
-        (
-            attempts.removed_for_space,
-            attempts.removal_messages.clone(),
-        )
-    }
-
     /// Scans the repository periodically. A hung disk blocks at most one scan thread.
-    pub(crate) async fn watch_repository(self: std::sync::Arc<Self>) {
+    pub(crate) async fn watch_repository(self: Arc<Self>) {
         let mut pending = None;
         let mut measuring: Option<JoinHandle<()>> = None;
         loop {
@@ -360,12 +338,11 @@ impl ServerState {
     /// rate-limited and is skipped unless the list of backups has changed.
     fn measure_disk_usage(&self) {
         const DUTY_CYCLE_DIVISOR: u32 = 60;
-        let repositories = Repository::open_as_owner(&self.config.repository)
-            .and_then(Repository::with_additional_etcds);
-        let mut retained = Vec::new();
-        let Ok(repositories) = repositories else {
+        let root = Repository::open_as_owner(&self.config.repository);
+        let Ok(repositories) = root.and_then(Repository::with_additional_etcds) else {
             return;
         };
+        let mut retained = Vec::new();
         for repository in repositories {
             let Ok(entries) = repository.entries() else {
                 return;
@@ -401,9 +378,7 @@ impl ServerState {
             let now = Timestamp::now();
             let entries = repository.entries()?;
             let others = repository.additional_etcds()?.into_iter();
-            let others = others.map(|(name, repository)| {
-                (name, Box::new(scan_additional_instance(&repository, now)))
-            });
+            let others = others.map(|(name, other)| (name, scan_additional_instance(&other, now)));
             Ok::<_, RepositoryError>(Inventory {
                 others: others.collect(),
                 unfinished_restore: self.unfinished_restore_message(),
@@ -432,20 +407,16 @@ impl ServerState {
         let was_off = self.status(now).tiers_inactive_reason().is_some();
         let imported = inventory.imported_summary.clone();
         let before = std::mem::replace(&mut self.state().1, inventory);
-        if let Some(names) = imported
-            .as_ref()
-            .filter(|_| before.imported_summary != imported)
+        if before.imported_summary != imported
+            && let Some(names) = imported
         {
             tracing::warn!(
                 "found backups that were not taken by this node: {names}. They are ignored by \
                  backup freshness checks and will not be uploaded or copied to a volume"
             );
         }
-        if let Some(reason) = self
-            .status(now)
-            .tiers_inactive_reason()
-            .filter(|_| !was_off)
-        {
+        let reason = self.status(now).tiers_inactive_reason();
+        if !was_off && let Some(reason) = reason {
             tracing::info!("hourly and daily backups are not being retained: {reason}");
         }
     }
@@ -461,17 +432,13 @@ impl ServerState {
 
     pub(crate) fn status(&self, now: Timestamp) -> ServerStatus {
         let (attempts, inventory) = self.state().clone();
-        let plan = self.plan();
+        let plan = self.plan.borrow().clone();
         let settings = plan.settings();
-        let reserve_bytes = self
-            .config
-            .reserve_bytes
-            .or(inventory.space.map(|space| space.default_reserve_bytes()));
+        let default_reserve = inventory.space.map(|space| space.default_reserve_bytes());
         ServerStatus {
-            reserve_bytes,
+            reserve_bytes: self.config.reserve_bytes.or(default_reserve),
             next_due: settings.and_then(|active| active.schedule.next_after(now, &active.zone)),
-            freshness: settings
-                .map(|active| inventory.freshness(&active.schedule, &active.zone, now)),
+            freshness: settings.map(|active| inventory.freshness(active, now)),
             others: self.additional_instances(&inventory, settings, now),
             offsite: locked(&self.offsite).clone().map(|offsite| {
                 let stale_at = offsite.stale_at(settings);
@@ -500,10 +467,7 @@ impl ServerState {
         let others = names.into_iter().map(|name| {
             let run = runs.get(name);
             let empty = Inventory::default();
-            let inventory = inventory
-                .others
-                .get(name)
-                .map_or(&empty, |inventory| inventory);
+            let inventory = inventory.others.get(name).unwrap_or(&empty);
             let problem = inventory.problem.clone();
             AdditionalEtcdState {
                 name: name.clone(),
@@ -513,7 +477,7 @@ impl ServerState {
                 // An instance that has left the node has nothing to back up.
                 freshness: settings
                     .filter(|_| run.is_some())
-                    .map(|active| inventory.freshness(&active.schedule, &active.zone, now)),
+                    .map(|active| inventory.freshness(active, now)),
             }
         });
         others.collect()
@@ -549,11 +513,8 @@ impl ServerStatus {
             && has_several;
         let newest = self.inventory.newest.as_ref();
         let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes);
-        let has_space = self
-            .inventory
-            .space
-            .is_none_or(|space| space.has_space_for_tiers(newest_bytes));
-        if is_enabled && !has_space {
+        let space = self.inventory.space;
+        if is_enabled && space.is_some_and(|space| !space.has_space_for_tiers(newest_bytes)) {
             return Some(
                 "the backup disk has less than 20% free space; free up space or use a larger disk",
             );

@@ -22,10 +22,7 @@ fn not_ready_without_verified_backup() {
         zone: TimeZone::UTC,
         keep: RetentionConfig::without_tiers(RetentionLimit::Number(3)),
     };
-    let state = ServerState::new(
-        fixed,
-        watch::Sender::new(BackupPlan::On(settings)).subscribe(),
-    );
+    let state = ServerState::new(fixed, BackupPlan::On(settings));
     state.scan_repository();
     state.record_failure(FailureReason::Member, "refused".into());
     let view = state.status(at("2026-11-23T03:00:00Z"));

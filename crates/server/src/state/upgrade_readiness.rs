@@ -30,15 +30,11 @@ impl UpgradeReadiness {
 
     pub(crate) fn new(report: &UpgradeReport) -> Self {
         // Many clusters have a strict PodDisruptionBudget, which matters only during a node drain.
-        let blocking = report
-            .findings
-            .iter()
-            .filter(|finding| finding.blocks && finding.check != DISRUPTION_BUDGETS);
+        let findings = || report.findings.iter();
+        let blocking =
+            findings().filter(|finding| finding.blocks && finding.check != DISRUPTION_BUDGETS);
         let blocking = blocking.map(|finding| format!("{}: {}", finding.check, finding.subject));
-        let token = report
-            .findings
-            .iter()
-            .find(|finding| finding.check == BOOTSTRAP_TOKEN);
+        let token = findings().find(|finding| finding.check == BOOTSTRAP_TOKEN);
         UpgradeReadiness {
             checked_at: Timestamp::now(),
             to: report.to.clone(),

@@ -56,14 +56,6 @@ pub(crate) struct OffsiteState {
 }
 
 impl OffsiteState {
-    pub(crate) fn new(url: String, schedule: Option<ZonedSchedule>) -> Self {
-        OffsiteState {
-            url,
-            schedule,
-            ..OffsiteState::default()
-        }
-    }
-
     /// Updates `pending_since` from the backups that have not been uploaded yet.
     pub(crate) fn update_pending(&mut self, inventory: &Inventory) {
         let last = self.last.as_ref();
@@ -84,12 +76,8 @@ impl OffsiteState {
             zone: backups.zone.clone(),
         });
         let since = copied_at.or(self.pending_since)?;
-        stale_at(
-            self.schedule.as_ref()?,
-            backups.as_ref(),
-            since,
-            self.pending_since,
-        )
+        let uploads = self.schedule.as_ref()?;
+        stale_at(uploads, backups.as_ref(), since, self.pending_since)
     }
 
     pub(crate) fn encode(
@@ -108,11 +96,10 @@ impl OffsiteState {
             "Time when the most recent off-site backup will be considered stale",
             stale_at,
         )?;
-        out.family(
+        out.outcomes(
             "offsite_copies",
             "Total number of off-site backup attempts, by outcome",
-            [("success", self.successes), ("failure", self.failures)]
-                .map(|(outcome, count)| ([("outcome", outcome)], ConstCounter::new(count))),
+            (self.successes, self.failures),
         )?;
         out.family(
             "offsite_sent_bytes",

@@ -17,10 +17,9 @@ use repository::change_log::{
     ChangeLog, ChangeLogError, ChangeLogSyncRequests, IngestSummary, ingest_backup, run_maintenance,
 };
 use repository::directory::Repository;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Notify;
 
 /// How often the server checks the member and polls for flush requests from commands.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,11 +46,8 @@ fn flush_interval() -> Duration {
 
 pub(crate) struct ChangeLogTask<'s> {
     pub(crate) node: &'s NodeDiscoveryOptions,
-    pub(crate) backup_path: &'s Path,
     pub(crate) stop: &'s StopSignal,
     pub(crate) state: &'s ServerState,
-    /// Held while a snapshot is read, because the disk may have space for only one at a time.
-    pub(crate) write_lock: &'s Mutex<()>,
     /// Asks [`Self::run`] to write the pending changes and return.
     pub(crate) finish: Notify,
 }
@@ -241,7 +237,7 @@ impl ChangeLogTask<'_> {
             state.backup = Some(unread.name.clone());
         }
         let disk = state.disk.clone();
-        let path = self.backup_path.to_path_buf();
+        let path = self.state.repository().to_path_buf();
         let open = move || {
             let repository = Repository::open(&path).ok()?;
             // A new log waits for the first backup rather than take a second snapshot.
@@ -297,10 +293,11 @@ impl ChangeLogTask<'_> {
         }
         tokio::time::sleep(delay).await;
         let connected = ChangeFeedConnection::new(log.clone(), settings, now, &disk).await?;
-        let _guard = match self.write_lock.try_lock() {
+        // Lock while a snapshot is read, because the disk may have space for only one at a time.
+        let _guard = match self.state.write_lock.try_lock() {
             Ok(guard) => guard,
             Err(_) => {
-                let guard = self.write_lock.lock().await;
+                let guard = self.state.write_lock.lock().await;
                 // The backup that just finished may contain changes that etcd has since compacted.
                 let mut scans = self.state.subscribe_to_scans();
                 self.state.request_scan();
@@ -313,10 +310,8 @@ impl ChangeLogTask<'_> {
         let started = Instant::now();
         let caught_up = connected.catch_up(&repository, &monitor).await;
         state.limit.record(started, started.elapsed());
-        let persistent = caught_up
-            .as_ref()
-            .err()
-            .filter(|error| error.is_persistent());
+        let error = caught_up.as_ref().err();
+        let persistent = error.filter(|error| error.is_persistent());
         state.persistent_problem = persistent.map(problem_message);
         let (follower, summary) = caught_up?;
         warn_about_breaks(&summary);
@@ -338,7 +333,7 @@ impl ChangeLogTask<'_> {
 
     /// Returns the pending flush requests from commands.
     async fn flush_requests(&self, state: &TaskState) -> ChangeLogSyncRequests {
-        let path = self.backup_path.to_path_buf();
+        let path = self.state.repository().to_path_buf();
         let list = move || {
             Some(ChangeLog::for_repository(&Repository::open(&path).ok()?).pending_sync_requests())
         };

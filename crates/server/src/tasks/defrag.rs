@@ -10,12 +10,10 @@ use jiff::tz::TimeZone;
 use policy::metadata::Trigger;
 use policy::schedule::defrag_window::DefragWindow;
 use policy::schedule::freshness::Freshness;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use text::error_chain::with_causes;
 use text::escape::size;
-use tokio::sync::Mutex;
 
 /// The length in seconds of each member's time slot.
 const SLOT_SECONDS: u32 = 60;
@@ -33,10 +31,7 @@ fn slot_seconds() -> u32 {
 
 pub(crate) struct Defragmenter<'s> {
     pub(crate) node: &'s NodeDiscoveryOptions,
-    pub(crate) backup_path: &'s Path,
     pub(crate) state: &'s Arc<ServerState>,
-    /// Held while the repository is modified.
-    pub(crate) write_lock: &'s Arc<Mutex<()>>,
     /// The window set by the flag. The annotation on the `Backup` takes precedence.
     pub(crate) window: Option<DefragWindow>,
     pub(crate) zone: &'s TimeZone,
@@ -54,14 +49,13 @@ impl Defragmenter<'_> {
                 continue;
             }
             // Defragmentation and this server's backups must not overlap.
-            let Ok(guard) = self.write_lock.clone().try_lock_owned() else {
+            let Ok(guard) = self.state.write_lock.clone().try_lock_owned() else {
                 continue;
             };
-            let (node, backup_path) = (self.node.clone(), self.backup_path.to_path_buf());
-            let state = self.state.clone();
+            let (node, state) = (self.node.clone(), self.state.clone());
             // Use a separate task, because etcd keeps defragmenting even if the plan changes.
             let work = tokio::spawn(async move {
-                defragment_if_needed(node, backup_path, &state, slot_s).await;
+                defragment_if_needed(node, &state, slot_s).await;
                 drop(guard);
             });
             let _ = work.await;
@@ -88,12 +82,8 @@ impl Defragmenter<'_> {
     }
 }
 
-async fn defragment_if_needed(
-    node: NodeDiscoveryOptions,
-    backup_path: PathBuf,
-    state: &ServerState,
-    slot_s: u32,
-) {
+async fn defragment_if_needed(node: NodeDiscoveryOptions, state: &ServerState, slot_s: u32) {
+    let backup_path = state.repository().to_path_buf();
     let reading = move || {
         Ok::<_, NodeDiscoveryError>(LocalEtcdSettings {
             platform: node.platform()?,

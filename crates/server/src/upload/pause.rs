@@ -20,10 +20,9 @@ pub(super) struct UploadPause {
 
 impl UploadPause {
     pub(super) fn new(write_lock: Arc<Mutex<()>>) -> Self {
-        let steps_left = AtomicU32::new(MAX_STEPS);
         UploadPause {
             write_lock,
-            steps_left,
+            steps_left: AtomicU32::new(MAX_STEPS),
         }
     }
 

@@ -1,14 +1,17 @@
 //! Watches the `OffsiteTarget` directly, so that no other component can redirect backups.
 
-use crate::upload::config::{RecipientKeySource, UploadMode, UploadPlan, parse_upload_schedule};
+use crate::upload::config::{
+    RecipientKeySource, UploadMode, UploadPlan, UploadScheduleError, parse_upload_schedule,
+};
 use cluster_api::offsite_target::{CopyLock, DEFAULT_UPLOAD_SCHEDULE, OffsiteTargetSpec};
 use cluster_client::watch::offsite_target::watch_target;
 use cluster_client::watch::single_object::WatchedObjectChange;
 use futures::StreamExt;
 use jiff::tz::TimeZone;
 use kube::Client;
-use offsite::format::OffsiteRetention;
-use offsite::store::{ObjectLockMode, StoreSettings, StoreUrl};
+use offsite::encryption::EncryptionKeyError;
+use offsite::format::{OffsiteRetention, ParseOffsiteRetentionError};
+use offsite::store::{DestinationConfigError, ObjectLockMode, StoreSettings, StoreUrl};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -71,26 +74,44 @@ impl TargetWatcher {
     }
 }
 
-fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<UploadPlan, String> {
-    let url: StoreUrl = spec
-        .url
-        .parse()
-        .map_err(|error| format!("spec.url: {error}"))?;
+#[derive(Debug, thiserror::Error)]
+enum InvalidTarget {
+    #[error("spec.url: {0}")]
+    Url(#[from] DestinationConfigError),
+    #[error(
+        "spec.url {0} is a local directory, which the backup server pods cannot access; use an \
+         object store"
+    )]
+    LocalDirectory(String),
+    #[error("spec.timeZone {0:?} is not an IANA time zone; use a name such as Europe/Berlin")]
+    TimeZone(String),
+    #[error("spec.schedule: {0}")]
+    Schedule(#[from] UploadScheduleError),
+    #[error(transparent)]
+    Recipients(#[from] EncryptionKeyError),
+    #[error("spec.keep: {0}")]
+    Keep(#[from] ParseOffsiteRetentionError),
+    #[error(
+        "spec.lock has a value that this version of etcd-lifeboat does not support; use None, \
+         Governance or Compliance"
+    )]
+    Lock,
+}
+
+fn plan(
+    spec: &OffsiteTargetSpec,
+    credentials: Option<PathBuf>,
+) -> Result<UploadPlan, InvalidTarget> {
+    let url: StoreUrl = spec.url.parse()?;
     if matches!(url, StoreUrl::Directory(_)) {
-        return Err(format!(
-            "spec.url {url} is a local directory, which the backup server pods cannot \
-             access; use an object store"
-        ));
+        return Err(InvalidTarget::LocalDirectory(url.to_string()));
     }
     let or = |text: &str, default: &str| if text.is_empty() { default } else { text }.to_string();
     let zone = or(&spec.time_zone, "UTC");
-    let zone = TimeZone::get(&zone).map_err(|_| {
-        format!("spec.timeZone {zone:?} is not an IANA time zone; use a name such as Europe/Berlin")
-    })?;
-    let schedule = parse_upload_schedule(&or(&spec.schedule, DEFAULT_UPLOAD_SCHEDULE), zone)
-        .map_err(|error| format!("spec.schedule: {error}"))?;
+    let zone = TimeZone::get(&zone).map_err(|_| InvalidTarget::TimeZone(zone))?;
+    let schedule = parse_upload_schedule(&or(&spec.schedule, DEFAULT_UPLOAD_SCHEDULE), zone)?;
     let keys = RecipientKeySource::Inline(spec.recipients.clone());
-    keys.recipients().map_err(|error| error.to_string())?;
+    keys.recipients()?;
     let keep = match spec.keep {
         None => OffsiteRetention::default(),
         Some(keep) => {
@@ -101,22 +122,14 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<Upload
                 weeks: number(keep.weeks),
                 months: number(keep.months),
             };
-            keep.to_string()
-                .parse()
-                .map_err(|error| format!("spec.keep: {error}"))?
+            keep.to_string().parse()?
         }
     };
     let lock = match spec.lock.unwrap_or_default() {
         CopyLock::None => ObjectLockMode::None,
         CopyLock::Governance => ObjectLockMode::Governance,
         CopyLock::Compliance => ObjectLockMode::Compliance,
-        CopyLock::Other => {
-            return Err(
-                "spec.lock has a value that this version of etcd-lifeboat does not support; use \
-                 None, Governance or Compliance"
-                    .into(),
-            );
-        }
+        CopyLock::Other => return Err(InvalidTarget::Lock),
     };
     let bandwidth = spec
         .max_bandwidth_mib
@@ -205,7 +218,7 @@ mod tests {
         for (change, expected) in changes {
             let mut spec = target();
             change(&mut spec);
-            let problem = plan(&spec, None).err().unwrap();
+            let problem = plan(&spec, None).unwrap_err().to_string();
             assert!(problem.contains(expected), "{problem}");
         }
     }

@@ -12,18 +12,19 @@ use jiff::{SignedDuration, Timestamp};
 use offsite::LastUpload;
 use offsite::encryption::AgeRecipients;
 use offsite::format::OffsiteObjectKey;
+use offsite::store::Store;
 use offsite::upload::health::OffsiteHealth;
 use offsite::upload::logbook_entry::log_upload;
-use offsite::upload::node_uploader::{NodeUploadReport, NodeUploader, PreviousClusterUploads};
+use offsite::upload::node_uploader::{NodeUploadReport, NodeUploader};
 use offsite::upload_error::UploadError;
 use policy::schedule::scheduler::retry_delay;
 use policy::schedule::uploads::is_due;
 use repository::directory::parse_backup_time;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A backup whose name is this far ahead of its start time was named to sort after one taken while
@@ -41,11 +42,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct Uploader {
     pub(crate) config: watch::Receiver<UploadMode>,
-    pub(crate) backup_path: PathBuf,
     pub(crate) stop: StopSignal,
     pub(crate) state: Arc<ServerState>,
-    /// Held during a backup run. Uploads pause in the meantime, because both read the same disk.
-    pub(crate) write_lock: Arc<Mutex<()>>,
 }
 
 /// Pauses an upload while a backup runs, and cancels it on a stop signal or configuration change.
@@ -104,8 +102,11 @@ impl Uploader {
             match config {
                 UploadMode::Disabled => self.state.update_offsite(|state| *state = None),
                 UploadMode::Invalid { url, problem } => {
-                    let mut state = OffsiteState::new(url, None);
-                    state.problem = Some(problem);
+                    let state = OffsiteState {
+                        url,
+                        problem: Some(problem),
+                        ..OffsiteState::default()
+                    };
                     self.state.update_offsite(|now| *now = Some(state));
                 }
                 UploadMode::Enabled(plan) => self.run_plan(&plan).await,
@@ -122,9 +123,13 @@ impl Uploader {
 
     /// Uploads according to `plan` until the server is stopped or the configuration changes.
     async fn run_plan(&self, plan: &Arc<UploadPlan>) {
-        let state = OffsiteState::new(plan.url.to_string(), Some(plan.schedule.clone()));
+        let state = OffsiteState {
+            url: plan.url.to_string(),
+            schedule: Some(plan.schedule.clone()),
+            ..OffsiteState::default()
+        };
         self.state.update_offsite(|now| *now = Some(state));
-        let (load_plan, path) = (plan.clone(), self.backup_path.clone());
+        let (load_plan, path) = (plan.clone(), self.state.repository().to_path_buf());
         let mut config = self.config.clone();
         // The disk that holds the upload state can hang.
         let before = tokio::select! {
@@ -150,28 +155,9 @@ impl Uploader {
             let Some(due) = self.due_action(plan) else {
                 continue;
             };
-            let (task_plan, path) = (plan.clone(), self.backup_path.clone());
+            let (task_plan, path) = (plan.clone(), self.state.repository().to_path_buf());
             let monitor = self.new_monitor(None);
-            let copying = move || {
-                let copied = upload_or_check(due, &task_plan, &path, &monitor)
-                    .map_err(|error| error.to_string());
-                let problem = match &copied {
-                    // A canceled upload is not a failure.
-                    Err(_) if monitor.must_end() => None,
-                    copied => {
-                        let copied = copied.as_ref().map_err(String::as_str);
-                        log_upload(&path, &task_plan.url.to_string(), copied)
-                    }
-                };
-                if let Some(problem) = problem {
-                    tracing::warn!("{problem}");
-                }
-                // An older backup may have been uploaded in place of a corrupt one.
-                copied.map_err(|problem| {
-                    let last = load_last_upload(&task_plan, &path).map(|(last, _)| Box::new(last));
-                    UploadFailure { problem, last }
-                })
-            };
+            let copying = move || run_and_log(due, &task_plan, &path, &monitor);
             let copied = tokio::select! {
                 copied = tokio::task::spawn_blocking(copying) => copied,
                 () = self.stop.wait() => return,
@@ -200,7 +186,7 @@ impl Uploader {
     fn new_monitor(&self, until: Option<Instant>) -> UploadMonitor {
         UploadMonitor {
             stop: self.stop.clone(),
-            pause: UploadPause::new(self.write_lock.clone()),
+            pause: UploadPause::new(self.state.write_lock.clone()),
             config: self.config.clone(),
             until,
         }
@@ -214,9 +200,12 @@ impl Uploader {
         let wait = due.and_then(|due| Duration::try_from(due.duration_since(now)).ok());
         let until = Instant::now().checked_add(wait.unwrap_or_default().max(MIN_TIME_SLICE));
         let monitor = self.new_monitor(until);
-        let (plan, path) = (plan.clone(), self.backup_path.clone());
-        let copying =
-            move || copy_former(&plan, &path, &monitor).map_err(|error| error.to_string());
+        let (plan, path) = (plan.clone(), self.state.repository().to_path_buf());
+        let copying = move || {
+            with_store(&plan, &path, |node, store| {
+                node.upload_final_backups(store, &monitor)
+            })
+        };
         let copied = tokio::select! {
             copied = tokio::task::spawn_blocking(copying) => copied,
             () = self.stop.wait() => return,
@@ -227,31 +216,29 @@ impl Uploader {
                  {problem}; will retry after the next off-site backup"
             );
         };
-        match copied.map_err(|error| error.to_string()).flatten() {
-            Err(problem) => failed(problem),
-            Ok(results) => {
-                for (backup, copied) in results {
-                    match copied {
-                        Err(UploadError::Stopped) => {}
-                        Err(error) => failed(error.to_string()),
-                        Ok(copied) => {
-                            if copied.copy.backup != backup {
-                                tracing::warn!(
-                                    backup,
-                                    "the last backup taken before etcd was reset or restored is \
-                                     corrupt; uploaded an earlier backup instead. Check the \
-                                     backup disk"
-                                );
-                            }
-                            tracing::info!(
-                                backup = copied.copy.backup,
-                                sent_bytes = copied.sent_bytes,
-                                expires = %copied.expires,
-                                "uploaded a backup taken before etcd was reset or restored"
-                            );
-                            self.update_state(|state| state.sent_bytes += copied.sent_bytes);
-                        }
+        let results = match copied.map_err(BoxError::from).flatten() {
+            Ok(results) => results,
+            Err(error) => return failed(error.to_string()),
+        };
+        for (backup, copied) in results {
+            match copied {
+                Err(UploadError::Stopped) => {}
+                Err(error) => failed(error.to_string()),
+                Ok(copied) => {
+                    if copied.copy.backup != backup {
+                        tracing::warn!(
+                            backup,
+                            "the last backup taken before etcd was reset or restored is corrupt; \
+                             uploaded an earlier backup instead. Check the backup disk"
+                        );
                     }
+                    tracing::info!(
+                        backup = copied.copy.backup,
+                        sent_bytes = copied.sent_bytes,
+                        expires = %copied.expires,
+                        "uploaded a backup taken before etcd was reset or restored"
+                    );
+                    self.update_state(|state| state.sent_bytes += copied.sent_bytes);
                 }
             }
         }
@@ -317,11 +304,7 @@ impl Uploader {
             {
                 tracing::warn!("{problem}");
             }
-            let is_known = state
-                .last
-                .as_ref()
-                .is_some_and(|task_plan| task_plan.name == last.name);
-            if is_new || !is_known {
+            if is_new || state.last.as_ref().is_none_or(|old| old.name != last.name) {
                 state.last = Some(last);
             }
             if is_new {
@@ -339,10 +322,8 @@ impl Uploader {
     /// Reports a failure and returns the retry delay.
     fn record_failure(&self, failure: UploadFailure, failures: u32, plan: &UploadPlan) -> Duration {
         let UploadFailure { problem, last } = failure;
-        let period = plan
-            .schedule
-            .schedule
-            .period(Timestamp::now(), &plan.schedule.zone);
+        let uploads = &plan.schedule;
+        let period = uploads.schedule.period(Timestamp::now(), &uploads.zone);
         let retry = retry_delay(failures, period.unwrap_or(POLL_INTERVAL));
         tracing::error!(
             failures,
@@ -397,31 +378,41 @@ fn check_status(health: &OffsiteHealth) -> OffsiteCheckStatus {
     }
 }
 
-/// Performs the due upload or check. Rereads the keys and credentials, which may have changed.
-fn upload_or_check(
+/// Performs the due upload or check, and records it in the logbook.
+fn run_and_log(
     due: DueAction,
     plan: &UploadPlan,
     backup_path: &Path,
-    monitor: &dyn ProgressMonitor,
-) -> Result<NodeUploadReport, BoxError> {
-    let recipients = plan.keys.recipients()?;
-    let store = plan.url.open(&plan.store)?;
-    let node = node_uploads(plan, backup_path, Some(&recipients));
-    Ok(match due {
-        DueAction::Upload => node.upload_latest(&*store, monitor)?,
-        DueAction::Check => node.check_and_repair(&*store, monitor)?,
+    monitor: &UploadMonitor,
+) -> Result<NodeUploadReport, UploadFailure> {
+    let copied = with_store(plan, backup_path, |node, store| match due {
+        DueAction::Upload => node.upload_latest(store, monitor),
+        DueAction::Check => node.check_and_repair(store, monitor),
+    });
+    let copied = copied.map_err(|error| error.to_string());
+    // A canceled upload is not a failure.
+    if copied.is_ok() || !monitor.must_end() {
+        let copied = copied.as_ref().map_err(String::as_str);
+        if let Some(problem) = log_upload(backup_path, &plan.url.to_string(), copied) {
+            tracing::warn!("{problem}");
+        }
+    }
+    // An older backup may have been uploaded in place of a corrupt one.
+    copied.map_err(|problem| {
+        let last = load_last_upload(plan, backup_path).map(|(last, _)| Box::new(last));
+        UploadFailure { problem, last }
     })
 }
 
-fn copy_former(
+/// Runs `work` on the plan's store. Rereads the keys and credentials, which may have changed.
+fn with_store<T, E: Into<BoxError>>(
     plan: &UploadPlan,
     backup_path: &Path,
-    monitor: &dyn ProgressMonitor,
-) -> Result<PreviousClusterUploads, BoxError> {
+    work: impl FnOnce(&NodeUploader<'_>, &dyn Store) -> Result<T, E>,
+) -> Result<T, BoxError> {
     let recipients = plan.keys.recipients()?;
     let store = plan.url.open(&plan.store)?;
-    let node = node_uploads(plan, backup_path, Some(&recipients));
-    Ok(node.upload_final_backups(&*store, monitor)?)
+    work(&node_uploads(plan, backup_path, Some(&recipients)), &*store).map_err(Into::into)
 }
 
 fn uploaded_backup(

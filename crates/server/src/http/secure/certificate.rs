@@ -3,14 +3,15 @@
 //! A self-signed certificate provides encryption but no authentication. It is also the default in
 //! kube-rbac-proxy and controller-runtime.
 
-use disk::DiskWatchdog;
+use crate::supervisor::locked;
 use disk::regular_file::read_small;
+use disk::{DiskHangError, DiskWatchdog};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Matches kube-rbac-proxy (`--tls-reload-interval`). Certificates are renewed long before they
@@ -26,22 +27,36 @@ pub struct MetricsCertFiles {
     pub key: PathBuf,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CertificateError {
+    #[error("{0}: {1}")]
+    Read(PathBuf, std::io::Error),
+    #[error("invalid PEM certificate: {0}")]
+    InvalidCertificate(pem::Error),
+    #[error("invalid PEM private key: {0}")]
+    InvalidKey(pem::Error),
+    #[error(transparent)]
+    DiskHang(#[from] DiskHangError),
+    #[error(transparent)]
+    Generate(#[from] rcgen::Error),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+}
+
 /// The TLS configuration for new connections.
 pub(super) struct ReloadableCertificate(Mutex<Arc<ServerConfig>>);
 
 impl ReloadableCertificate {
-    pub(super) fn self_signed() -> Result<ReloadableCertificate, String> {
+    pub(super) fn self_signed() -> Result<ReloadableCertificate, CertificateError> {
         let CertifiedKey { cert, signing_key } =
-            generate_simple_self_signed([SELF_SIGNED_NAME.to_string()])
-                .map_err(|error| error.to_string())?;
+            generate_simple_self_signed([SELF_SIGNED_NAME.to_string()])?;
         let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
         let config = config(vec![cert.der().clone()], key.into())?;
         Ok(ReloadableCertificate(Mutex::new(config)))
     }
 
     pub(super) fn current(&self) -> Arc<ServerConfig> {
-        let config = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        config.clone()
+        locked(&self.0).clone()
     }
 
     /// Loads the certificate from `files` and reloads it whenever it changes. Keeps the current
@@ -52,9 +67,9 @@ impl ReloadableCertificate {
         loop {
             let paths = files.clone();
             let read = disk.run("reading the metrics certificate", move || read(&paths));
-            let read = read.await.map_err(|error| error.to_string()).flatten();
+            let read = read.await.unwrap_or_else(|error| Err(error.into()));
             let installed = self.install_if_changed(read, &mut current);
-            let problem = installed.err().unwrap_or_default();
+            let problem = installed.map_or_else(|error| error.to_string(), |()| String::new());
             if !problem.is_empty() && problem != reported {
                 tracing::warn!(
                     "cannot load the metrics certificate from {}: {problem}; keeping the \
@@ -70,15 +85,14 @@ impl ReloadableCertificate {
     /// Installs the certificate in `read` if it differs from `current`, the one last installed.
     fn install_if_changed(
         &self,
-        read: Result<Option<PemPair>, String>,
+        read: Result<Option<PemPair>, CertificateError>,
         current: &mut Option<PemPair>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertificateError> {
         let Some(new) = read? else {
             return Ok(());
         };
         if current.as_ref() != Some(&new) {
-            let config = new.config()?;
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = config;
+            *locked(&self.0) = new.config()?;
             *current = Some(new);
             tracing::info!("loaded a new metrics certificate");
         }
@@ -93,9 +107,9 @@ struct PemPair {
 }
 
 /// Returns `None` if the certificate does not exist. Its Secret is optional and may appear later.
-fn read(files: &MetricsCertFiles) -> Result<Option<PemPair>, String> {
+fn read(files: &MetricsCertFiles) -> Result<Option<PemPair>, CertificateError> {
     let read = |path: &Path| {
-        read_small(path, MAX_BYTES).map_err(|error| format!("{}: {error}", path.display()))
+        read_small(path, MAX_BYTES).map_err(|error| CertificateError::Read(path.into(), error))
     };
     if !files.certificate.exists() {
         return Ok(None);
@@ -107,11 +121,10 @@ fn read(files: &MetricsCertFiles) -> Result<Option<PemPair>, String> {
 }
 
 impl PemPair {
-    fn config(&self) -> Result<Arc<ServerConfig>, String> {
+    fn config(&self) -> Result<Arc<ServerConfig>, CertificateError> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.certificate).collect();
-        let chain = chain.map_err(|error| format!("invalid PEM certificate: {error}"))?;
-        let key = PrivateKeyDer::from_pem_slice(&self.key)
-            .map_err(|error| format!("invalid PEM private key: {error}"))?;
+        let chain = chain.map_err(CertificateError::InvalidCertificate)?;
+        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(CertificateError::InvalidKey)?;
         config(chain, key)
     }
 }
@@ -119,15 +132,13 @@ impl PemPair {
 fn config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-) -> Result<Arc<ServerConfig>, String> {
+) -> Result<Arc<ServerConfig>, CertificateError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         // Also checks that the key matches the certificate.
-        .with_single_cert(chain, key)
-        .map_err(|error| error.to_string())?;
+        .with_single_cert(chain, key)?;
     Ok(Arc::new(config))
 }
 

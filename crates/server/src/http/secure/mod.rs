@@ -8,6 +8,7 @@ mod auth_cache;
 mod certificate;
 
 use crate::http::listener::{self, Endpoints, metrics, text_response};
+use crate::supervisor::locked;
 use auth_cache::AuthCache;
 pub use certificate::MetricsCertFiles;
 use certificate::ReloadableCertificate;
@@ -24,7 +25,7 @@ use kube::Client;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -130,21 +131,21 @@ async fn handle_request(
     }
     let access = match bearer_token(request) {
         Some(token) => authorizer.authorize(token).await,
-        None => Ok(MetricsAuthDecision::Unauthorized),
+        None => Some(MetricsAuthDecision::Unauthorized),
     };
     match access {
-        Ok(MetricsAuthDecision::Allowed) => metrics(endpoints),
-        Ok(MetricsAuthDecision::Forbidden) => text_response(
+        Some(MetricsAuthDecision::Allowed) => metrics(endpoints),
+        Some(MetricsAuthDecision::Forbidden) => text_response(
             StatusCode::FORBIDDEN,
             "forbidden: this user needs a ClusterRole that grants get on the nonResourceURL \
              /metrics\n"
                 .into(),
         ),
-        Ok(MetricsAuthDecision::Unauthorized) => text_response(
+        Some(MetricsAuthDecision::Unauthorized) => text_response(
             StatusCode::UNAUTHORIZED,
             "unauthorized: send a valid bearer token\n".into(),
         ),
-        Err(_) => text_response(
+        None => text_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             "cannot check the client's permissions with the API server; see the etcd-lifeboat \
              log for details\n"
@@ -170,17 +171,17 @@ struct Authorizer {
 }
 
 impl Authorizer {
-    async fn authorize(&self, token: &str) -> Result<MetricsAuthDecision, ()> {
-        let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(access) = cache().get(token, Instant::now()) {
-            return Ok(access);
+    /// Returns `None` if the review fails.
+    async fn authorize(&self, token: &str) -> Option<MetricsAuthDecision> {
+        if let Some(access) = locked(&self.cache).get(token, Instant::now()) {
+            return Some(access);
         }
         let reviewing = review_access(&self.client, token);
         let problem = match tokio::time::timeout(REVIEW_TIMEOUT, reviewing).await {
             Ok(Ok(access)) => {
-                cache().insert(token, access, Instant::now());
+                locked(&self.cache).insert(token, access, Instant::now());
                 self.is_failing.store(false, Ordering::Relaxed);
-                return Ok(access);
+                return Some(access);
             }
             Ok(Err(error)) => api_error_message(&error),
             Err(_) => "request timed out".into(),
@@ -191,6 +192,6 @@ impl Authorizer {
                  resolved (backups are not affected)"
             );
         }
-        Err(())
+        None
     }
 }
