@@ -5,7 +5,7 @@ use crate::catalog::backups::{OffsiteBackup, list_backups};
 use crate::catalog::filter::OffsiteFilter;
 use crate::download::backup::load_manifest;
 use crate::encryption::AgeIdentities;
-use crate::format::{ROOT, format_key_time};
+use crate::format::{ROOT, format_key_time, parse_key_time};
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
 
@@ -46,7 +46,7 @@ pub fn last_decrypted_at(store: &dyn Store, cluster: u64) -> Result<Option<Times
     let markers = store.list(&dir(cluster))?.into_iter();
     let times = markers.filter_map(|marker| {
         let (_, time) = marker.name.rsplit_once('/')?;
-        crate::format::parse_key_time(time)
+        parse_key_time(time)
     });
     Ok(times.max())
 }

@@ -117,20 +117,20 @@ impl AgeRecipients {
         lines: impl IntoIterator<Item = (usize, String)>,
         path: &Path,
     ) -> Result<Self, EncryptionKeyError> {
-        let mut keys = Vec::new();
+        let mut keys: Vec<Box<dyn Recipient + Send>> = Vec::new();
         let mut texts = Vec::new();
         for (line, text) in lines {
             let path = path.to_path_buf();
             if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY-") {
                 return Err(EncryptionKeyError::Private { path, line });
             }
-            let classic = text.parse::<x25519::Recipient>();
-            let classic = classic.map(|key| Box::new(key) as Box<dyn Recipient + Send>);
-            let key = classic.or_else(|_| {
-                let key = text.parse::<pq::Recipient>();
-                key.map(|key| Box::new(key) as Box<dyn Recipient + Send>)
-            });
-            keys.push(key.map_err(|_| invalid_key_error(&text, path, line))?);
+            if let Ok(key) = text.parse::<x25519::Recipient>() {
+                keys.push(Box::new(key));
+            } else if let Ok(key) = text.parse::<pq::Recipient>() {
+                keys.push(Box::new(key));
+            } else {
+                return Err(invalid_key_error(&text, path, line));
+            }
             texts.push(text);
         }
         if keys.is_empty() {
@@ -165,23 +165,18 @@ impl AgeRecipients {
 impl AgeIdentities {
     /// Reads a file with one private key per line.
     pub fn read(path: &Path) -> Result<Self, EncryptionKeyError> {
-        let mut identities = Vec::new();
+        let mut identities: Vec<Box<dyn Identity + Send + Sync>> = Vec::new();
         for (line, text) in read_key_lines(path)? {
-            let classic = text.parse::<x25519::Identity>();
-            let classic = classic.map(|key| Box::new(key) as Box<dyn Identity + Send + Sync>);
-            let key = classic.or_else(|_| {
-                let key = text.parse::<pq::Identity>();
-                key.map(|key| Box::new(key) as Box<dyn Identity + Send + Sync>)
-            });
             let path = path.to_path_buf();
-            let key_error = |_| {
-                if text.starts_with("age1") {
-                    EncryptionKeyError::Public { path, line }
-                } else {
-                    invalid_key_error(&text, path, line)
-                }
-            };
-            identities.push(key.map_err(key_error)?);
+            if let Ok(key) = text.parse::<x25519::Identity>() {
+                identities.push(Box::new(key));
+            } else if let Ok(key) = text.parse::<pq::Identity>() {
+                identities.push(Box::new(key));
+            } else if text.starts_with("age1") {
+                return Err(EncryptionKeyError::Public { path, line });
+            } else {
+                return Err(invalid_key_error(&text, path, line));
+            }
         }
         if identities.is_empty() {
             return Err(EncryptionKeyError::NoIdentity { path: path.into() });

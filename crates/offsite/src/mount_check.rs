@@ -38,10 +38,7 @@ pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), UploadError> 
         });
     }
     let written = durable_file::replace(&file, current.as_os_str().as_bytes());
-    written.map_err(|source| UploadError::State {
-        dir: state.into(),
-        source,
-    })
+    written.map_err(UploadError::state(state))
 }
 
 fn find_mount_point(path: &Path) -> io::Result<PathBuf> {

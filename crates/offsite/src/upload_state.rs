@@ -42,11 +42,7 @@ pub(crate) struct UnitHashKey(pub(crate) [u8; 32]);
 impl UnitHashKey {
     pub(crate) fn hash(&self, unit: &[u8]) -> UnitHash {
         let full = blake3::keyed_hash(&self.0, unit);
-        let mut hash = UNUSED;
-        for (to, from) in hash.iter_mut().zip(full.as_bytes()) {
-            *to = *from;
-        }
-        hash
+        full.as_bytes().first_chunk().copied().unwrap_or(UNUSED)
     }
 }
 
@@ -177,10 +173,7 @@ impl UploadState {
     ) -> io::Result<Self> {
         let mut hash_key = [0; 32];
         fill_random(&mut hash_key)?;
-        let UploadLineageId(lineage) = match lineage {
-            Some(lineage) => lineage,
-            None => UploadLineageId(random_id()?),
-        };
+        let lineage = lineage.map_or_else(random_id, |UploadLineageId(id)| Ok(id))?;
         Ok(UploadState {
             version: VERSION,
             cluster,
@@ -360,19 +353,6 @@ impl UnitEntry {
         offset: 0,
     };
 
-    fn bytes(&self) -> [u8; ENTRY_BYTES] {
-        let parts = [
-            &self.hash[..],
-            &self.pack.to_le_bytes(),
-            &self.offset.to_le_bytes(),
-        ];
-        let mut bytes = [0; ENTRY_BYTES];
-        for (to, from) in bytes.iter_mut().zip(parts.into_iter().flatten()) {
-            *to = *from;
-        }
-        bytes
-    }
-
     fn parse(bytes: &[u8; ENTRY_BYTES]) -> Self {
         let (hash, rest) = bytes.split_first_chunk().unwrap_or((&UNUSED, &[]));
         let (pack, offset) = rest.split_first_chunk().unwrap_or((&[0; 4], &[]));
@@ -443,7 +423,9 @@ impl UnitEntryWriter {
     }
 
     pub(crate) fn add(&mut self, entry: UnitEntry) -> io::Result<()> {
-        self.buffer.extend_from_slice(&entry.bytes());
+        self.buffer.extend(entry.hash);
+        self.buffer.extend(entry.pack.to_le_bytes());
+        self.buffer.extend(entry.offset.to_le_bytes());
         self.units += 1;
         if self.buffer.len() >= BUFFER_BYTES {
             self.flush()?;

@@ -2,12 +2,13 @@
 //! directory.
 
 use crate::catalog::backups::{MAX_MANIFEST_BYTES, OffsiteBackup};
-use crate::download::error::FetchError;
+use crate::download::error::{FetchError, check_hash};
 use crate::download::file_assembly::{IncomingFile, write_error};
 use crate::download::packs::{get_object, read_packs};
 use crate::encryption::{AgeIdentities, OffsiteDecodeError, decode_object};
 use crate::format::{
     Manifest, ManifestPack, ObjectLossKind, OffsiteObjectKey, ROOT, SidecarObjectKind, from_hex,
+    sha256_hex,
 };
 use crate::pack_listing::{PackListing, mark_corrupt};
 use crate::store::Store;
@@ -19,11 +20,9 @@ use repository::directory::{Repository, block_hashes};
 use repository::logbook::file;
 use repository::transfer::{IncomingBackup, select_backup};
 use repository::verify::report::VerifyReport;
-use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use text::hex::hex;
 
 /// Downloads, decrypts and authenticates a manifest. Marks it if it is corrupt.
 pub fn load_manifest(
@@ -159,30 +158,18 @@ pub fn fetch(
             {
                 let is_snapshot = staged.is_snapshot(&file.name);
                 let downloaded = incoming.finish(hash_key, extents, is_snapshot, progress)?;
-                if downloaded.hash != file.hash {
-                    return Err(FetchError::Content {
-                        file: file.name.clone(),
-                        found: downloaded.hash,
-                        expected: file.hash.clone(),
-                    });
-                }
+                check_hash(&file.name, &downloaded.hash, &file.hash)?;
                 // Only a snapshot may differ, because its unused pages are downloaded as zeros.
-                let recorded = staged.record.sha256.get(&file.name);
-                if !is_snapshot && recorded != Some(&downloaded.sha256) {
-                    return Err(FetchError::Content {
-                        file: file.name.clone(),
-                        found: downloaded.sha256,
-                        expected: recorded.cloned().unwrap_or_default(),
-                    });
+                if !is_snapshot {
+                    let recorded = staged.record.sha256.get(&file.name);
+                    let recorded = recorded.map_or("", String::as_str);
+                    check_hash(&file.name, &downloaded.sha256, recorded)?;
                 }
                 sha256.insert(file.name.clone(), downloaded.sha256);
                 if let Some(hashes) = downloaded.blocks {
                     let path = staged.path(block_hashes::FILE)?;
                     durable_file::write(&path, &hashes).map_err(write_error(&path))?;
-                    sha256.insert(
-                        block_hashes::FILE.into(),
-                        hex(digest(&SHA256, &hashes).as_ref()),
-                    );
+                    sha256.insert(block_hashes::FILE.into(), sha256_hex(&hashes));
                 }
             }
             Ok(sha256)

@@ -86,6 +86,18 @@ fn repair_hint(is_marked: bool) -> &'static str {
     }
 }
 
+/// Fails unless a downloaded file has the expected hash.
+pub(crate) fn check_hash(file: &str, found: &str, expected: &str) -> Result<(), FetchError> {
+    if found == expected {
+        return Ok(());
+    }
+    Err(FetchError::Content {
+        file: file.into(),
+        found: found.into(),
+        expected: expected.into(),
+    })
+}
+
 impl FetchError {
     /// Returns whether a part of this backup is missing or corrupt in the store.
     #[must_use]

@@ -2,10 +2,9 @@
 
 use crate::download::error::FetchError;
 use crate::download::packs::PackProgress;
-use crate::format::{PackExtent, UNIT_BYTES};
+use crate::format::{PackExtent, UNIT_BYTES, without_trailer};
 use crate::upload_state::{UNUSED, UnitHashKey};
 use disk::durable_file;
-use etcd_file::snapshot_trailer::SnapshotTrailer;
 use repository::directory::block_hashes;
 use ring::digest::{Context, SHA256};
 use std::fs::File;
@@ -79,10 +78,7 @@ impl IncomingFile {
         progress: &mut PackProgress<'_>,
     ) -> Result<DownloadedFileHashes, FetchError> {
         let io_error = write_error(&self.path);
-        let data_bytes = match SnapshotTrailer::from_file_size(self.bytes) {
-            SnapshotTrailer::Present { data_bytes } if is_snapshot => data_bytes,
-            _ => self.bytes,
-        };
+        let data_bytes = without_trailer(self.bytes, is_snapshot);
         let mut sha256 = Context::new(&SHA256);
         // SHA-256 takes as long as the other hashes together, and cannot be parallelized.
         let mut hashers = std::thread::scope(|scope| {

@@ -2,16 +2,16 @@
 
 use crate::download::error::FetchError;
 use crate::encryption::{AgeIdentities, OffsiteDecodeError, decode_object};
-use crate::format::{Manifest, ManifestPack, OffsiteObjectKey, PackExtent, ROOT, UNIT_BYTES};
+use crate::format::{
+    Manifest, ManifestPack, OffsiteObjectKey, PackExtent, ROOT, UNIT_BYTES, sha256_hex,
+};
 use crate::pack_listing::mark_corrupt;
 use crate::store::{Store, StoreError};
 use bytes::Bytes;
 use disk::progress::ProgressMonitor;
-use ring::digest::{SHA256, digest};
 use std::io::Read;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
-use text::hex::hex;
 
 const MAX_PACK_BYTES: u64 = 64 << 20;
 /// Overlaps transfers with decrypting, decompressing and writing. With 4 MiB packs, this takes
@@ -138,28 +138,21 @@ pub(crate) fn get_object(
     })
 }
 
-/// An extent and the index of its file.
-struct FileExtent {
-    file: usize,
-    extent: PackExtent,
-}
+/// The index of a file, and one of its extents.
+type FileExtent = (usize, PackExtent);
 
 /// Returns the extents of all files, sorted by pack and offset.
 fn sorted_extents(extents: &[Vec<PackExtent>]) -> Vec<FileExtent> {
-    let all = extents.iter().enumerate().flat_map(|(file, extents)| {
-        extents.iter().map(move |extent| FileExtent {
-            file,
-            extent: *extent,
-        })
-    });
+    let files = extents.iter().enumerate();
+    let all = files.flat_map(|(file, extents)| extents.iter().map(move |extent| (file, *extent)));
     let mut all: Vec<_> = all.collect();
-    all.sort_by_key(|entry| (entry.extent.pack, entry.extent.offset));
+    all.sort_by_key(|(_, extent)| (extent.pack, extent.offset));
     all
 }
 
 fn extents_in_pack(file_extents: &[FileExtent], index: usize) -> &[FileExtent] {
     let before =
-        |end: usize| file_extents.partition_point(|entry| (entry.extent.pack as usize) < end);
+        |end: usize| file_extents.partition_point(|(_, extent)| (extent.pack as usize) < end);
     file_extents
         .get(before(index)..before(index + 1))
         .unwrap_or_default()
@@ -175,14 +168,13 @@ fn read_pack(
     /// How many units are decompressed at once.
     const BUFFER_UNITS: u64 = 16;
     let name = format!("{ROOT}/{}", pack.key);
-    let checksum = |object: &Bytes| hex(digest(&SHA256, object).as_ref());
     let mut object = get_object(store, &name, MAX_PACK_BYTES)?;
-    let mut actual = checksum(&object);
+    let mut actual = sha256_hex(&object);
     if actual != pack.sha256 {
         // Retry once, in case the object was corrupted in transit.
         drop(object);
         object = get_object(store, &name, MAX_PACK_BYTES)?;
-        actual = checksum(&object);
+        actual = sha256_hex(&object);
     }
     if actual != pack.sha256 {
         return Err(FetchError::Pack {
@@ -207,7 +199,7 @@ fn read_pack(
     let mut buffer = Vec::new();
     // Two files can share a unit, which is then still in the buffer.
     let (mut start, mut end) = (0, 0);
-    for FileExtent { file, extent } in file_extents {
+    for (file, extent) in file_extents {
         let mut done = 0;
         while done < extent.units {
             let target = extent.offset + done;

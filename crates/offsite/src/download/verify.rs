@@ -3,16 +3,16 @@
 use crate::catalog::backups::{OffsiteBackup, list_backups};
 use crate::catalog::filter::OffsiteFilter;
 use crate::download::backup::load_manifest_and_unmark;
-use crate::download::error::FetchError;
+use crate::download::error::{FetchError, check_hash};
 use crate::download::packs::read_packs;
 use crate::encryption::AgeIdentities;
 use crate::format::{
     ManifestError, ManifestFile, UNIT_BYTES, from_hex, last_backups_of_lost_clusters,
+    without_trailer,
 };
 use crate::store::{Store, StoreError};
 use crate::upload_state::{UNUSED, UnitHash, UnitHashKey};
 use disk::progress::ProgressMonitor;
-use etcd_file::snapshot_trailer::SnapshotTrailer;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -55,14 +55,7 @@ pub fn verify(
         Ok(())
     })?;
     for (hashes, file) in files.iter().zip(&head.files) {
-        let found = hashes.file_hash(file);
-        if found != file.hash {
-            return Err(FetchError::Content {
-                file: file.name.clone(),
-                found,
-                expected: file.hash.clone(),
-            });
-        }
+        check_hash(&file.name, &hashes.file_hash(file), &file.hash)?;
     }
     Ok(OffsiteVerifyStats {
         objects: head.packs.len() as u64 + 1,
@@ -80,11 +73,7 @@ struct UnitHashes {
 impl UnitHashes {
     fn new(file: &ManifestFile, snapshot: &str) -> Self {
         UnitHashes {
-            // The SHA-256 trailer of a snapshot is not stored.
-            bytes: match SnapshotTrailer::from_file_size(file.bytes) {
-                SnapshotTrailer::Present { data_bytes } if file.name == snapshot => data_bytes,
-                _ => file.bytes,
-            },
+            bytes: without_trailer(file.bytes, file.name == snapshot),
             units: Mutex::default(),
         }
     }

@@ -1,10 +1,19 @@
 //! Encodes the extent map, which locates the units of a file in packs.
 
 use etcd_file::protobuf_wire::{varint, write_varint};
+use etcd_file::snapshot_trailer::SnapshotTrailer;
 
 /// The size of a unit, the smallest part of a file that is uploaded. It equals etcd's database page
 /// size on common hardware.
 pub const UNIT_BYTES: usize = 4096;
+
+/// Returns the stored length of a file, which excludes the SHA-256 trailer of a snapshot.
+pub(crate) fn without_trailer(bytes: u64, is_snapshot: bool) -> u64 {
+    match SnapshotTrailer::from_file_size(bytes) {
+        SnapshotTrailer::Present { data_bytes } if is_snapshot => data_bytes,
+        _ => bytes,
+    }
+}
 
 /// A run of units that are consecutive both in the file and in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -157,11 +157,8 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
         return None;
     }
     for (byte, pair) in bytes.iter_mut().zip(pairs) {
-        let pair = std::str::from_utf8(pair).ok()?;
-        let is_hex = pair.chars().all(|char| char.is_ascii_hexdigit());
-        *byte = is_hex
-            .then(|| u8::from_str_radix(pair, 16).ok())
-            .flatten()?;
+        let [high, low] = pair.map(|digit| char::from(digit).to_digit(16));
+        *byte = u8::try_from(high? * 16 + low?).ok()?;
     }
     Some(bytes)
 }

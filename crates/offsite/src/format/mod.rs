@@ -10,12 +10,14 @@ mod pack_references;
 mod prune_rules;
 mod retention;
 
+pub(crate) use extents::without_trailer;
 pub use extents::{ExtentMapBuilder, PackExtent, UNIT_BYTES};
 pub use manifest::{Manifest, ManifestError, ManifestFile, ManifestHeader, ManifestPack, from_hex};
 pub use object_key::{
     OffsiteObjectKey, OffsiteObjectKind, ROOT, UploadLineage, UploadLineageId, format_key_time,
     parse_key_time,
 };
+pub(crate) use pack_references::sha256_hex;
 pub use pack_references::{
     BackupPackRanges, ObjectChecksum, ObjectLossKind, PackReferences, ReferencedPack,
     SidecarObjectKind, short_sha256, to_ranges, truncate_sha256,

@@ -62,6 +62,15 @@ impl UploadLineage {
             id,
         }
     }
+
+    fn relative_dir(&self, class: RetentionClass, kind: &str) -> String {
+        let UploadLineage { cluster, node, id } = self;
+        format!(
+            "{}/{kind}/{cluster:016x}/{node}-{:016x}",
+            class.letter(),
+            id.0
+        )
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,13 +107,8 @@ impl OffsiteObjectKey {
         let OffsiteObjectKind::Manifest { backup, .. } = &self.kind else {
             return false;
         };
-        let UploadLineageId(lineage) = self.lineage.id;
-        lineage >> 32
-            == u64::from(final_backup_tag(
-                self.lineage.cluster,
-                &self.lineage.node,
-                backup,
-            ))
+        let UploadLineage { cluster, node, id } = &self.lineage;
+        id.0 >> 32 == u64::from(final_backup_tag(*cluster, node, backup))
     }
 
     /// Returns the name of a manifest's backup, or `None` for a pack.
@@ -118,11 +122,6 @@ impl OffsiteObjectKey {
     /// Returns the name relative to `ROOT`, as manifests store it.
     #[must_use]
     pub fn relative_name(&self) -> String {
-        let UploadLineage {
-            cluster,
-            node,
-            id: UploadLineageId(lineage_id),
-        } = &self.lineage;
         let expires = format_key_time(self.expires);
         let (kind, name) = match &self.kind {
             OffsiteObjectKind::Pack { id } => ("data", format!("{id:016x}")),
@@ -130,11 +129,9 @@ impl OffsiteObjectKey {
                 ("manifest", format!("{backup}-r{revision}"))
             }
         };
-        let class = self.class.letter();
+        let dir = self.lineage.relative_dir(self.class, kind);
         let extension = if self.encrypted { "age" } else { "zst" };
-        format!(
-            "{class}/{kind}/{cluster:016x}/{node}-{lineage_id:016x}/{expires}/{name}.{extension}"
-        )
+        format!("{dir}/{expires}/{name}.{extension}")
     }
 
     /// Parses a name relative to `ROOT`.
@@ -193,13 +190,7 @@ impl OffsiteObjectKey {
 
     #[must_use]
     pub fn dir(class: RetentionClass, kind: &str, lineage: &UploadLineage) -> String {
-        let UploadLineage {
-            cluster,
-            node,
-            id: UploadLineageId(lineage_id),
-        } = lineage;
-        let class = class.letter();
-        format!("{ROOT}/{class}/{kind}/{cluster:016x}/{node}-{lineage_id:016x}")
+        format!("{ROOT}/{}", lineage.relative_dir(class, kind))
     }
 }
 

@@ -277,12 +277,11 @@ impl Store for DirectoryStore {
             removed => removed.map_err(self.map_io_error("delete", name))?,
         }
         // Remove parent directories that became empty.
-        let mut dir = path.parent();
-        while let Some(empty) = dir.filter(|dir| *dir != self.root && dir.starts_with(&self.root)) {
-            if std::fs::remove_dir(empty).is_err() {
+        for dir in path.ancestors().skip(1) {
+            if dir == self.root || !dir.starts_with(&self.root) || std::fs::remove_dir(dir).is_err()
+            {
                 break;
             }
-            dir = empty.parent();
         }
         Ok(())
     }

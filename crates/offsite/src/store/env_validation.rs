@@ -62,10 +62,9 @@ fn is_url(text: &str) -> bool {
         return false;
     };
     let host = uri.host().unwrap_or_default();
-    let is_port = match uri.authority() {
-        Some(authority) => authority.as_str().ends_with(host) || authority.port_u16().is_some(),
-        None => false,
-    };
+    let is_port = uri.authority().is_some_and(|authority| {
+        authority.as_str().ends_with(host) || authority.port_u16().is_some()
+    });
     matches!(uri.scheme_str(), Some("http" | "https"))
         && !host.is_empty()
         && host.chars().all(is_host_char)

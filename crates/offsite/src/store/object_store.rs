@@ -4,6 +4,7 @@ use super::http::{LastResponse, RETRY_TIMEOUT};
 use super::interface::{
     LifecycleExpiration, LockedPutOutcome, MAX_LISTED, PutOutcome, Store, StoreError, StoredObject,
 };
+use super::proxy::root_cause;
 use super::settings::ObjectLockMode;
 use crate::format::{OffsiteObjectKey, SidecarObjectKind};
 use ::object_store::client::{HttpError, HttpErrorKind};
@@ -13,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use std::future::Future;
+use std::iter::successors;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -314,14 +315,6 @@ fn is_bucket_missing(problem: &str) -> bool {
     problem.starts_with("NoSuchBucket") || problem.starts_with("ContainerNotFound")
 }
 
-fn root_cause(error: &Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
-}
-
 /// Extracts the store's error code and message, if it sent any.
 fn summarize_error(cause: &str) -> String {
     let part = |name: &str| {
@@ -360,18 +353,13 @@ fn is_write_conflict(error: &Error) -> bool {
 }
 
 /// Returns whether the response was lost. The request may have succeeded.
-fn is_response_lost(error: &Error) -> bool {
-    let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(error);
-    while let Some(error) = cause {
-        if let Some(error) = error.downcast_ref::<HttpError>() {
-            return matches!(
-                error.kind(),
-                HttpErrorKind::Timeout | HttpErrorKind::Interrupted
-            );
-        }
-        cause = error.source();
-    }
-    false
+fn is_response_lost(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = successors(Some(error), |&cause| cause.source());
+    let kind = causes.find_map(|cause| cause.downcast_ref().map(HttpError::kind));
+    matches!(
+        kind,
+        Some(HttpErrorKind::Timeout | HttpErrorKind::Interrupted)
+    )
 }
 
 impl Store for BucketStore {

@@ -44,10 +44,8 @@ impl StoreUrl {
         }
         let (protocol, bucket, prefix) = match self {
             StoreUrl::Directory(path) => {
-                return Ok(Box::new(DirectoryStore::new(
-                    path,
-                    settings.max_bytes_per_s,
-                )));
+                let store = DirectoryStore::new(path, settings.max_bytes_per_s);
+                return Ok(Box::new(store));
             }
             StoreUrl::Bucket {
                 protocol,

@@ -8,7 +8,6 @@ use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
-use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -78,6 +77,13 @@ pub(super) struct ProxyConnector {
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+pub(super) fn root_cause(mut error: &dyn std::error::Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
 impl ProxyConnector {
     async fn connect(mut self, uri: Uri) -> Result<ProxyStream, BoxError> {
         let Some(proxy) = self.proxies.for_uri(&uri)? else {
@@ -85,13 +91,8 @@ impl ProxyConnector {
             return Ok(ProxyStream::new(stream, false));
         };
         let name = proxy.uri().clone();
-        let failed = |error: BoxError| {
-            let mut cause: &dyn std::error::Error = &*error;
-            while let Some(source) = cause.source() {
-                cause = source;
-            }
-            io::Error::other(format!("proxy {name}: {cause}"))
-        };
+        let failed =
+            |error: BoxError| io::Error::other(format!("proxy {name}: {}", root_cause(&*error)));
         // Plain HTTP is forwarded by the proxy; everything else is tunneled.
         if uri.scheme_str() == Some("http") {
             let stream = self.tcp.call(name.clone()).await;

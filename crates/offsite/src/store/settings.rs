@@ -117,12 +117,9 @@ impl StoreVariables {
             dir: dir.into(),
             problem: source.to_string(),
         })?;
-        if files
-            .keys()
-            .any(|name| CREDENTIAL_VARIABLES.contains(&name.as_str()))
-        {
-            self.0
-                .retain(|name, _| !CREDENTIAL_VARIABLES.contains(&name.as_str()));
+        let is_credential = |name: &String| CREDENTIAL_VARIABLES.contains(&name.as_str());
+        if files.keys().any(is_credential) {
+            self.0.retain(|name, _| !is_credential(name));
         }
         self.0.extend(files);
         Ok(self)

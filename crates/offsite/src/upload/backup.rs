@@ -4,7 +4,7 @@ use crate::encryption::{AgeRecipients, ObjectEncoder};
 use crate::format::{
     ExtentMapBuilder, FilledRetentionPeriods, Manifest, ManifestFile, ManifestHeader, ManifestPack,
     OffsiteObjectKey, OffsiteObjectKind, OffsiteRetention, SidecarObjectKind, UNIT_BYTES,
-    UploadExpiryTimes, UploadLineageId, short_sha256, to_ranges,
+    UploadExpiryTimes, UploadLineageId, sha256_hex, short_sha256, to_ranges, without_trailer,
 };
 use crate::lifecycle_rules::PrematureExpiryRule;
 use crate::mount_check;
@@ -12,11 +12,11 @@ use crate::signing::ManifestSigner;
 use crate::store::{PutOutcome, Store};
 use crate::upload::health::OffsiteHealth;
 use crate::upload::local_integrity_check::SourceHasher;
-use crate::upload::state_reconciliation::{ReconciledState, is_new_incarnation, reconcile_state};
+use crate::upload::state_reconciliation::{is_new_incarnation, reconcile_state};
 use crate::upload_error::UploadError;
 use crate::upload_state::{
     LastUpload, ManifestDigest, PendingManifest, UNUSED, UnitEntry, UnitEntryReader,
-    UnitEntryWriter, UnitHashKey, UploadState, random_id, unit_count,
+    UnitEntryWriter, UnitHashKey, UnitsFile, UploadState, random_id, unit_count,
 };
 use crate::uploaded_pack::StoredPack;
 use bytes::Bytes;
@@ -24,15 +24,12 @@ use disk::direct_read::UncachedFile;
 use disk::progress::ProgressMonitor;
 use etcd_file::LengthLimitedFile;
 use etcd_file::bolt::{BoltFile, unused_blocks_sequential};
-use etcd_file::snapshot_trailer::SnapshotTrailer;
 use jiff::Timestamp;
 use repository::directory::{Repository, StoredBackup};
-use ring::digest::{SHA256, digest};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use text::hex::hex;
 
 /// A pack is buffered in memory until it reaches this size.
 const PACK_BYTES: usize = 4 << 20;
@@ -100,17 +97,6 @@ pub(crate) fn upload_with_state(
     }
     session.send_files(monitor)?;
     session.finish()
-}
-
-/// Returns the last upload to a destination and the health of all, according to the local state.
-#[must_use]
-pub(crate) fn load_last_upload(
-    state_root: &Path,
-    url: &str,
-) -> Option<(LastUpload, OffsiteHealth)> {
-    let state = UploadState::read(&state_dir(state_root, url))?;
-    let health = OffsiteHealth::from_state(&state);
-    Some((state.last?, health))
 }
 
 pub(crate) fn state_dir(state_root: &Path, url: &str) -> PathBuf {
@@ -184,14 +170,8 @@ impl<'s> UploadSession<'s> {
                 && state.belongs_to(cluster, &record.node, recipients)
                 && !is_new_incarnation(state, backup)
         });
-        let state = match reusable {
-            Some(state) => state,
-            None => fresh()?,
-        };
-        let ReconciledState {
-            mut state,
-            is_last_intact,
-        } = reconcile_state(state, fresh, store, dir, now, monitor)?;
+        let mut state = reusable.map_or_else(fresh, Ok)?;
+        let is_last_intact = reconcile_state(&mut state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
             state_error(io::Error::other(
                 "the stored hash key is invalid. Delete that directory to reset the upload state",
@@ -228,15 +208,19 @@ impl<'s> UploadSession<'s> {
         let copy = self.state.last.clone()?;
         let key = OffsiteObjectKey::parse_relative(&copy.manifest)?;
         let is_enough = self.settings.only_if_lost || copy.backup == self.backup.name();
-        (is_enough && self.is_last_intact).then_some(UploadOutcome {
+        (is_enough && self.is_last_intact).then(|| self.outcome(copy, key.expires, true))
+    }
+
+    fn outcome(&self, copy: LastUpload, expires: Timestamp, existed: bool) -> UploadOutcome {
+        UploadOutcome {
             copy,
-            expires: key.expires,
-            sent_bytes: 0,
-            sent_objects: 0,
-            existed: true,
+            expires,
+            sent_bytes: self.sent_bytes,
+            sent_objects: self.sent_objects,
+            existed,
             health: OffsiteHealth::from_state(&self.state),
             key_since: self.state.key_since,
-        })
+        }
     }
 
     fn send_files(&mut self, monitor: &dyn ProgressMonitor) -> Result<(), UploadError> {
@@ -273,17 +257,12 @@ impl<'s> UploadSession<'s> {
             let problem = format!("the database is corrupt or unreadable: {problem}");
             UploadError::backup(self.backup, problem)
         };
-        let data_bytes = match SnapshotTrailer::from_file_size(file.size_bytes) {
-            SnapshotTrailer::Present { data_bytes } => data_bytes,
-            _ => file.size_bytes,
-        };
+        let data_bytes = without_trailer(file.size_bytes, true);
         let data = LengthLimitedFile::new(file, data_bytes);
         let bolt = BoltFile::open(&data).map_err(|error| problem(error.to_string()))?;
         let unused = unused_blocks_sequential(&bolt, UNIT_BYTES as u64);
-        Ok((
-            unused.map_err(|error| problem(error.to_string()))?,
-            data_bytes,
-        ))
+        let unused = unused.map_err(|error| problem(error.to_string()))?;
+        Ok((unused, data_bytes))
     }
 
     fn send_file(
@@ -417,13 +396,13 @@ impl<'s> UploadSession<'s> {
     fn send_pack(
         &mut self,
         mut open: OpenPack,
-        begun: &BTreeMap<String, crate::upload_state::UnitsFile>,
+        begun: &BTreeMap<String, UnitsFile>,
     ) -> Result<(), UploadError> {
         if !open.frame.is_empty() {
             open.encoder.add(&open.frame).map_err(UploadError::Seal)?;
         }
         let object: Bytes = open.encoder.finish().map_err(UploadError::Seal)?.into();
-        let sha256 = hex(digest(&SHA256, &object).as_ref());
+        let sha256 = sha256_hex(&object);
         let mut key = self.random_key()?;
         // A retry after a lost response finds the object present. The node may lack permission to
         // read and compare it, so use a new name.
@@ -533,7 +512,7 @@ impl<'s> UploadSession<'s> {
             packs: to_ranges(self.used_packs.iter().copied()),
             object: Some(ManifestDigest {
                 bytes: object.len() as u64,
-                sha256: hex(digest(&SHA256, &object).as_ref()),
+                sha256: sha256_hex(&object),
             }),
         };
         self.put_pack_references(&key, &pending)?;
@@ -554,15 +533,7 @@ impl<'s> UploadSession<'s> {
         self.state
             .remove_stale_unit_files(self.dir)
             .map_err(state_error)?;
-        Ok(UploadOutcome {
-            copy,
-            expires: key.expires,
-            sent_bytes: self.sent_bytes,
-            sent_objects: self.sent_objects,
-            existed: false,
-            health: OffsiteHealth::from_state(&self.state),
-            key_since: self.state.key_since,
-        })
+        Ok(self.outcome(copy, key.expires, false))
     }
 
     /// Writes the pack references next to a manifest, so that restorability can be checked without

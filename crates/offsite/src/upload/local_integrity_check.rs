@@ -3,8 +3,7 @@
 use crate::upload_error::UploadError;
 use disk::direct_read::UncachedFile;
 use disk::progress::ProgressMonitor;
-use repository::directory::StoredBackup;
-use repository::directory::block_hashes;
+use repository::directory::{StoredBackup, block_hashes};
 use ring::digest::{Context, SHA256, digest};
 use std::io::Read;
 use text::hex::hex;
@@ -50,12 +49,8 @@ pub(crate) fn is_backup_intact(
 ) -> Result<bool, UploadError> {
     let mut buf = vec![0; 1 << 20];
     // The block hashes are not uploaded.
-    for name in backup
-        .record
-        .sha256
-        .keys()
-        .filter(|name| *name != block_hashes::FILE)
-    {
+    let names = backup.record.sha256.keys();
+    for name in names.filter(|name| *name != block_hashes::FILE) {
         let Ok(file) = UncachedFile::open(&backup.path(name)) else {
             return Ok(false);
         };

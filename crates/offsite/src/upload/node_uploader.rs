@@ -7,11 +7,11 @@ use crate::format::{OffsiteObjectKey, OffsiteRetention};
 use crate::mount_check::is_on_node;
 use crate::signing::ManifestSigner;
 use crate::store::{Store, StoreError, StoreUrl};
-use crate::upload::backup::{UploadOutcome, UploadSettings, load_last_upload, upload_backup};
+use crate::upload::backup::{UploadOutcome, UploadSettings, state_dir, upload_backup};
 use crate::upload::health::OffsiteHealth;
 use crate::upload::previous_cluster_backup;
 use crate::upload_error::UploadError;
-use crate::upload_state::LastUpload;
+use crate::upload_state::{LastUpload, UploadState};
 use disk::progress::ProgressMonitor;
 use jiff::Timestamp;
 use policy::retention::rules::last_of_previous_incarnations;
@@ -179,7 +179,8 @@ impl NodeUploader<'_> {
         newest: &StoredBackup,
         store: &dyn Store,
     ) -> Vec<StoredBackup> {
-        let last = load_last_upload(&self.state_root(), &store.name()).map(|(last, _)| last.backup);
+        let state = UploadState::read(&state_dir(&self.state_root(), &store.name()));
+        let last = state.and_then(|state| Some(state.last?.backup));
         let mut older = fallback_backups(newest, &repository.local_entries().unwrap_or_default());
         older.retain(|backup| last.as_deref().is_none_or(|last| backup.name() > last));
         older
@@ -229,12 +230,10 @@ impl NodeUploader<'_> {
         let mut uploads = Vec::new();
         for last in backups {
             // Without a recorded incarnation, older backups may belong to another previous cluster.
-            let fallbacks = last
-                .record
-                .incarnation
-                .as_ref()
-                .map(|_| fallback_backups(last, &entries));
-            let fallbacks = fallbacks.unwrap_or_default();
+            let fallbacks = match last.record.incarnation {
+                Some(_) => fallback_backups(last, &entries),
+                None => Vec::new(),
+            };
             let outcome = previous_cluster_backup::upload_final_backup(
                 (last, &fallbacks),
                 store,
@@ -261,7 +260,9 @@ impl NodeUploader<'_> {
         &self,
         url: &StoreUrl,
     ) -> Option<(LastUpload, OffsiteObjectKey, OffsiteHealth)> {
-        let (last, health) = load_last_upload(&self.state_root(), &url.to_string())?;
+        let state = UploadState::read(&state_dir(&self.state_root(), &url.to_string()))?;
+        let health = OffsiteHealth::from_state(&state);
+        let last = state.last?;
         let key = OffsiteObjectKey::parse_relative(&last.manifest)?;
         Some((last, key, health))
     }

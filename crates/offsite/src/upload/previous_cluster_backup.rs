@@ -4,8 +4,6 @@
 //! soon. Every version of `prune` goes by the expiry time in the name, so the final backup is
 //! uploaded again under a name that expires in 13 months.
 
-use crate::catalog::backups::list_backups;
-use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::restorability::{Restorability, check_restorability};
 use crate::encryption::AgeRecipients;
 use crate::format::{UploadLineage, UploadLineageId};
@@ -14,6 +12,7 @@ use crate::upload::backup::{
     UploadOutcome, UploadSettings, parse_cluster_id, state_dir, upload_with_state,
 };
 use crate::upload::local_integrity_check::is_backup_intact;
+use crate::upload::untracked_backups::list_node_backups;
 use crate::upload_error::UploadError;
 use crate::upload_state::UploadState;
 use disk::durable_file;
@@ -44,11 +43,8 @@ fn uploaded_lineages(
     store: &dyn Store,
 ) -> Result<Vec<UploadLineageId>, UploadError> {
     let cluster = parse_cluster_id(backup)?;
-    let filter = OffsiteFilter {
-        node: Some(&UploadLineage::new(cluster, &backup.record.node, UploadLineageId(0)).node),
-        cluster: Some(cluster),
-    };
-    let mut uploaded = list_backups(store, &filter)?;
+    let own = UploadLineage::new(cluster, &backup.record.node, UploadLineageId(0));
+    let mut uploaded = list_node_backups(store, &own)?;
     uploaded.retain(|copy| lineages.contains(&copy.key.lineage.id));
     let is_lost = |condition: &Restorability| matches!(condition, Restorability::Lost(loss) if loss.needs_replacement());
     let conditions = check_restorability(store, &mut uploaded)?;

@@ -1,16 +1,14 @@
 //! Scrubs packs and manifests in rotation, because a listing does not reveal corruption. Comparing
 //! their hashes needs no private key.
 
-use crate::format::{ObjectLossKind, ROOT, SidecarObjectKind};
+use crate::format::{ObjectLossKind, ROOT, SidecarObjectKind, sha256_hex};
 use crate::pack_listing::{PackListing, mark_corrupt};
 use crate::store::{Store, StoreError, StoredObject};
 use crate::upload_state::{ScrubTimes, TrackedBackup};
 use crate::uploaded_pack::StoredPack;
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
-use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
-use text::hex::hex;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// Less than 1 GiB per month, because some providers charge for downloads.
@@ -158,7 +156,7 @@ pub(crate) fn scrub_manifests(
             continue;
         };
         let is_damaged = match store.get(&format!("{ROOT}/{}", tracked.manifest), sent.bytes) {
-            Ok(object) => hex(digest(&SHA256, &object).as_ref()) != sent.sha256,
+            Ok(object) => sha256_hex(&object) != sent.sha256,
             Err(StoreError::TooLarge { .. }) => true,
             // The listing already shows this.
             Err(StoreError::Missing { .. } | StoreError::Archived { .. }) => continue,
@@ -176,7 +174,7 @@ pub(crate) fn scrub_manifests(
 fn scrub_pack(pack: &StoredPack, store: &dyn Store) -> Result<Option<ObjectLossKind>, StoreError> {
     let name = format!("{ROOT}/{}", pack.key);
     match store.get(&name, pack.bytes) {
-        Ok(object) if hex(digest(&SHA256, &object).as_ref()) == pack.sha256 => Ok(None),
+        Ok(object) if sha256_hex(&object) == pack.sha256 => Ok(None),
         Ok(_) | Err(StoreError::TooLarge { .. }) => {
             mark_corrupt(store, &name);
             Ok(Some(ObjectLossKind::Damaged))

@@ -17,22 +17,16 @@ use std::path::Path;
 /// The node's clock sets expiry times, but the store's clock enforces them.
 const MAX_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
-pub(crate) struct ReconciledState {
-    pub(crate) state: UploadState,
-    /// Whether the last off-site backup is intact.
-    pub(crate) is_last_intact: bool,
-}
-
 /// Reconciles `state` with the store. Switches to a fresh state if another machine has continued
-/// this lineage.
+/// this lineage. Returns whether the last off-site backup is intact.
 pub(crate) fn reconcile_state(
-    mut state: UploadState,
+    state: &mut UploadState,
     fresh: impl FnOnce() -> Result<UploadState, UploadError>,
     store: &dyn Store,
     dir: &Path,
     now: Timestamp,
     monitor: &dyn ProgressMonitor,
-) -> Result<ReconciledState, UploadError> {
+) -> Result<bool, UploadError> {
     let state_error = UploadError::state(dir);
     let mut manifests = Vec::new();
     for dir in OffsiteObjectKey::dirs("manifest", &state.lineage()) {
@@ -63,7 +57,7 @@ pub(crate) fn reconcile_state(
         // A final backup always has the same lineage. Starting over would resend all of it each
         // time.
         if other.lineage() != state.lineage() {
-            state = other;
+            *state = other;
         }
     }
     let is_unexpired =
@@ -91,9 +85,9 @@ pub(crate) fn reconcile_state(
         (now, budget),
         monitor,
     );
-    let losses = partition_packs(&mut state, packs, &listing);
+    let losses = partition_packs(state, packs, &listing);
     state.checked.listed_at = Some(now);
-    record_losses(&mut state, &losses, &manifests, now);
+    record_losses(state, &losses, &manifests, now);
     let is_last_intact = state.last.as_ref().is_some_and(|last| {
         let mut copies = state.copies.iter();
         let tracked = copies.find(|tracked| tracked.manifest == last.manifest);
@@ -106,10 +100,7 @@ pub(crate) fn reconcile_state(
     state.write(dir).map_err(state_error)?;
     // Failed uploads leave files in the backup directory.
     state.remove_stale_unit_files(dir).map_err(state_error)?;
-    Ok(ReconciledState {
-        state,
-        is_last_intact,
-    })
+    Ok(is_last_intact)
 }
 
 /// Separates usable packs from lost ones. A lost pack can reappear, for example after a restore

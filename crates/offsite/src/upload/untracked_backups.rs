@@ -64,15 +64,12 @@ pub(crate) fn scrub_objects(
     now: Timestamp,
     monitor: &dyn ProgressMonitor,
 ) -> u64 {
-    let mut pending = untracked_objects(store, copies, own);
+    let pending = untracked_objects(store, copies, own);
     read.retain(|key, _| pending.contains_key(key));
     let (mut bytes, mut failures) = (0, 0);
-    let mut order: Vec<_> = pending.keys().cloned().collect();
-    order.sort_by_key(|key| read.get(key).copied());
-    for key in order.into_iter().take(MAX_OBJECTS) {
-        let Some(checksum) = pending.remove(&key) else {
-            continue;
-        };
+    let mut order: Vec<_> = pending.into_iter().collect();
+    order.sort_by_key(|(key, _)| read.get(key).copied());
+    for (key, checksum) in order.into_iter().take(MAX_OBJECTS) {
         bytes += checksum.bytes;
         if bytes > DAILY_SCRUB_BYTES || failures >= MAX_FAILURES || monitor.advance(0).is_break() {
             break;
