@@ -1,7 +1,7 @@
 //! Finds admission policies that may reject the RBAC roles that an upgraded API server writes.
 //! Their expressions are not evaluated.
 
-use crate::finding::{ADMISSION_POLICIES, FindingCertainty, UpgradeFailurePhase, UpgradeFinding};
+use crate::finding::{ADMISSION_POLICIES, UpgradeFinding};
 use crate::observed_object::{ObservedObject, truncate_name};
 use crate::unavailable_webhooks::matches_roles;
 use std::collections::BTreeSet;
@@ -54,11 +54,6 @@ impl Policies {
     pub(crate) fn findings(&self, out: &mut Vec<UpgradeFinding>) {
         let policies = self.matching_roles.intersection(&self.denying);
         out.extend(policies.map(|name| UpgradeFinding {
-            check: ADMISSION_POLICIES.into(),
-            subject: format!("validatingadmissionpolicy/{name}"),
-            blocks: false,
-            breaks: UpgradeFailurePhase::During,
-            certainty: FindingCertainty::Possible,
             problem: format!(
                 "ValidatingAdmissionPolicy {name} may reject changes to ClusterRoles or \
                  ClusterRoleBindings. The new API server updates the built-in RBAC roles \
@@ -70,6 +65,7 @@ impl Policies {
                 "kubectl create clusterrole lifeboat-test --verb=get --resource=pods --dry-run=server".into(),
                 "kubectl create clusterrolebinding lifeboat-test --clusterrole=view --user=lifeboat-test --dry-run=server".into(),
             ],
+            ..UpgradeFinding::warning(ADMISSION_POLICIES, format!("validatingadmissionpolicy/{name}"))
         }));
     }
 }

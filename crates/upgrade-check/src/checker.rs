@@ -8,8 +8,7 @@ use crate::disruption_budgets::Budgets;
 use crate::etcd_blockers::EtcdCheckInput;
 use crate::expiring_certificates;
 use crate::finding::{
-    BOOTSTRAP_TOKEN, FindingCertainty, NameSample, UpgradeFailurePhase, UpgradeFinding,
-    sort_findings,
+    BOOTSTRAP_TOKEN, NameSample, UpgradeFailurePhase, UpgradeFinding, sort_findings,
 };
 use crate::legacy_openshift_crds;
 use crate::node_blockers::Nodes;
@@ -319,11 +318,7 @@ impl UpgradeChecker {
 
 fn bootstrap_finding(node: &str) -> UpgradeFinding {
     UpgradeFinding {
-        check: BOOTSTRAP_TOKEN.into(),
-        subject: node.into(),
-        blocks: true,
         breaks: UpgradeFailurePhase::After,
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "The server token in the backup from {node} cannot decrypt the bootstrap \
              certificates stored in etcd. A server restored from this backup would fail to \
@@ -334,5 +329,6 @@ fn bootstrap_finding(node: &str) -> UpgradeFinding {
              backup. To print a server's token:"
             .into(),
         commands: vec!["sudo cat /var/lib/rancher/*/server/token".into()],
+        ..UpgradeFinding::blocker(BOOTSTRAP_TOKEN, node)
     }
 }

@@ -1,6 +1,6 @@
 //! Finds PodDisruptionBudgets that keep a node from being drained.
 
-use crate::finding::{DISRUPTION_BUDGETS, FindingCertainty, UpgradeFailurePhase, UpgradeFinding};
+use crate::finding::{DISRUPTION_BUDGETS, FindingCertainty, UpgradeFinding};
 use crate::observed_object::{ObservedObject, selects, truncate_name};
 use crate::upgrade_path::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
@@ -217,11 +217,7 @@ fn overlapping_budgets_finding(
 ) -> UpgradeFinding {
     let names: Vec<_> = budgets.iter().map(|budget| budget.name.as_str()).collect();
     UpgradeFinding {
-        check: DISRUPTION_BUDGETS.into(),
-        subject: format!("{namespace}/{workload}"),
         blocks: drains_nodes(upgrade),
-        breaks: UpgradeFailurePhase::During,
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "Pods belonging to {workload} in namespace {namespace} match multiple \
              PodDisruptionBudgets: {}. The eviction API does not support this, so `kubectl \
@@ -237,6 +233,7 @@ fn overlapping_budgets_finding(
                 .literal("get pdb -o wide")
                 .into(),
         ],
+        ..UpgradeFinding::blocker(DISRUPTION_BUDGETS, format!("{namespace}/{workload}"))
     }
 }
 
@@ -307,10 +304,7 @@ impl Budget {
         };
         let is_certain = !by_operator && lasts(CERTAINLY_BLOCKED_AFTER);
         Some(UpgradeFinding {
-            check: DISRUPTION_BUDGETS.into(),
-            subject: format!("{namespace}/{name}"),
             blocks: drains_nodes(upgrade) && is_certain,
-            breaks: UpgradeFailurePhase::During,
             certainty: if is_certain {
                 FindingCertainty::Certain
             } else {
@@ -322,6 +316,7 @@ impl Budget {
             ),
             advice: advice.into(),
             commands: vec![command.into()],
+            ..UpgradeFinding::blocker(DISRUPTION_BUDGETS, format!("{namespace}/{name}"))
         })
     }
 }

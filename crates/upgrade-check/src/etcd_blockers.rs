@@ -4,7 +4,7 @@
 
 use crate::finding::{
     ETCD_DOWNGRADE, ETCD_LEARNERS, ETCD_PATCH_RELEASE, ETCD_REMOVED_MEMBERS, ETCD_V2_DATA,
-    FindingCertainty, NameSample, UpgradeFailurePhase, UpgradeFinding,
+    FindingCertainty, NameSample, UpgradeFinding,
 };
 use crate::upgrade_path::{Distribution, InstallsEtcd, Upgrade};
 use crate::version::EtcdVersion;
@@ -67,11 +67,6 @@ impl EtcdCheckInput {
             && !is_single_member
         {
             out.push(UpgradeFinding {
-                check: ETCD_PATCH_RELEASE.into(),
-                subject: format!("etcd {version}"),
-                blocks: false,
-                breaks: UpgradeFailurePhase::During,
-                certainty: FindingCertainty::Possible,
                 problem: format!(
                     "Members are running etcd {version}. The etcd upgrade guide requires \
                      {MIN_VERSION_FOR_3_7} or later on all members before any of them is \
@@ -79,6 +74,7 @@ impl EtcdCheckInput {
                 ),
                 advice: update_advice(upgrade, "3.6", &MIN_VERSION_FOR_3_7.to_string()),
                 commands: set_image_commands(upgrade, "3[.]6", IMAGE_3_6),
+                ..UpgradeFinding::warning(ETCD_PATCH_RELEASE, format!("etcd {version}"))
             });
         }
     }
@@ -86,17 +82,13 @@ impl EtcdCheckInput {
 
 fn downgrade_finding(version: &str, upgrade: &Upgrade, node: &str) -> UpgradeFinding {
     UpgradeFinding {
-        check: ETCD_DOWNGRADE.into(),
-        subject: "etcd".into(),
-        blocks: true,
-        breaks: UpgradeFailurePhase::During,
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "The cluster has a pending downgrade to etcd {version}. Newer etcd versions will not \
              start until the downgrade is canceled."
         ),
         advice: "Cancel the downgrade.".into(),
         commands: vec![etcdctl(upgrade, node).literal("downgrade cancel").into()],
+        ..UpgradeFinding::blocker(ETCD_DOWNGRADE, "etcd")
     }
 }
 
@@ -120,10 +112,7 @@ pub(crate) fn etcdctl(upgrade: &Upgrade, node: &str) -> ShellCommand {
 fn v2_data_finding(installs: InstallsEtcd, upgrade: &Upgrade) -> UpgradeFinding {
     let (caveat, _, blocks) = severity_for(installs);
     UpgradeFinding {
-        check: ETCD_V2_DATA.into(),
-        subject: "etcd".into(),
         blocks,
-        breaks: UpgradeFailurePhase::During,
         certainty: match installs {
             InstallsEtcd::Unknown => FindingCertainty::Possible,
             _ => FindingCertainty::Certain,
@@ -145,6 +134,7 @@ fn v2_data_finding(installs: InstallsEtcd, upgrade: &Upgrade) -> UpgradeFinding 
             ],
             _ => vec!["ETCDCTL_API=2 etcdctl ls --recursive".into()],
         },
+        ..UpgradeFinding::blocker(ETCD_V2_DATA, "etcd")
     }
 }
 
@@ -178,10 +168,7 @@ fn removed_members_finding(
     }
     let (caveat, certainty, blocks) = severity_for(installs);
     (removed.count > 0).then(|| UpgradeFinding {
-        check: ETCD_REMOVED_MEMBERS.into(),
-        subject: "etcd".into(),
         blocks,
-        breaks: UpgradeFailurePhase::During,
         certainty,
         problem: format!(
             "The etcd database still lists {} that {} removed from the cluster: {removed}. etcd \
@@ -191,6 +178,7 @@ fn removed_members_finding(
         ),
         advice: update_advice(upgrade, "3.5", FIRST_WITH_MEMBER_REPAIR),
         commands: set_image_commands(upgrade, "3[.]5", IMAGE_3_5),
+        ..UpgradeFinding::blocker(ETCD_REMOVED_MEMBERS, "etcd")
     })
 }
 
@@ -210,10 +198,7 @@ fn learners_finding(
     }
     let (caveat, certainty, blocks) = severity_for(installs);
     (misrecorded.count > 1).then(|| UpgradeFinding {
-        check: ETCD_LEARNERS.into(),
-        subject: "etcd".into(),
         blocks,
-        breaks: UpgradeFailurePhase::During,
         certainty,
         problem: format!(
             "The etcd database lists {misrecorded} as learners, but they are actually voting members. \
@@ -222,6 +207,7 @@ fn learners_finding(
         ),
         advice: update_advice(upgrade, "3.5", FIRST_WITH_MEMBER_REPAIR),
         commands: set_image_commands(upgrade, "3[.]5", IMAGE_3_5),
+        ..UpgradeFinding::blocker(ETCD_LEARNERS, "etcd")
     })
 }
 

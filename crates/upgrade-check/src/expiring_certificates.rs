@@ -1,7 +1,7 @@
 //! Finds control-plane certificates that expire soon. A kubeadm upgrade needs them to be valid, and
 //! renews them for a year.
 
-use crate::finding::{CERTIFICATES, FindingCertainty, UpgradeFailurePhase, UpgradeFinding};
+use crate::finding::{CERTIFICATES, UpgradeFailurePhase, UpgradeFinding};
 use crate::upgrade_path::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
@@ -50,11 +50,8 @@ pub(crate) fn findings(
     }
     let is_expired = expiry <= now;
     out.push(UpgradeFinding {
-        check: CERTIFICATES.into(),
-        subject: node.into(),
         blocks: is_expired,
         breaks: UpgradeFailurePhase::Before,
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "Certificate /{path} on node {node} {} on {}. Other control-plane certificates may \
              also be affected. With expired certificates, the control plane on this node cannot \
@@ -69,6 +66,7 @@ pub(crate) fn findings(
              renews the certificates, but only if they have not yet expired."
         ),
         commands: vec!["sudo kubeadm certs renew all".into()],
+        ..UpgradeFinding::blocker(CERTIFICATES, node)
     });
 }
 

@@ -48,6 +48,31 @@ pub struct UpgradeFinding {
     pub commands: Vec<String>,
 }
 
+impl UpgradeFinding {
+    /// Starts a finding that is certain to make the upgrade fail while it runs.
+    pub(crate) fn blocker(check: &str, subject: impl Into<String>) -> Self {
+        UpgradeFinding {
+            check: check.into(),
+            subject: subject.into(),
+            blocks: true,
+            breaks: UpgradeFailurePhase::During,
+            certainty: FindingCertainty::Certain,
+            problem: String::new(),
+            advice: String::new(),
+            commands: Vec::new(),
+        }
+    }
+
+    /// Starts a finding that may affect the upgrade while it runs, but does not block it.
+    pub(crate) fn warning(check: &str, subject: impl Into<String>) -> Self {
+        UpgradeFinding {
+            blocks: false,
+            certainty: FindingCertainty::Possible,
+            ..Self::blocker(check, subject)
+        }
+    }
+}
+
 /// The checks, in the order in which to fix their findings.
 const ORDER: [&str; 25] = [
     BOOTSTRAP_TOKEN,

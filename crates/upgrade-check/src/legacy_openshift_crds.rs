@@ -4,7 +4,7 @@
 //! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`), and the API server rejects
 //! a spec that lacks a stored version, so a release that ships only `v1` cannot be applied.
 
-use crate::finding::{FindingCertainty, LEGACY_CRDS, UpgradeFailurePhase, UpgradeFinding};
+use crate::finding::{LEGACY_CRDS, UpgradeFinding};
 use crate::observed_object::ObservedObject;
 
 /// etcd-lifeboat also creates these on clusters that are not OpenShift.
@@ -23,11 +23,6 @@ pub(crate) fn finding(crd: &ObservedObject<'_>) -> Option<UpgradeFinding> {
             && entry.pointer("/fieldsV1/f:spec").is_some()
     });
     (is_ours && !is_adopted).then(|| UpgradeFinding {
-        check: LEGACY_CRDS.into(),
-        subject: (*name).into(),
-        blocks: false,
-        breaks: UpgradeFailurePhase::During,
-        certainty: FindingCertainty::Possible,
         problem: format!(
             "etcd-lifeboat created the CRD {name} with version v1alpha1. If the new \
              OpenShift release ships this CRD without v1alpha1, the API server will reject \
@@ -37,5 +32,6 @@ pub(crate) fn finding(crd: &ObservedObject<'_>) -> Option<UpgradeFinding> {
          deletes the old CRD and does not interrupt backups."
             .into(),
         commands: vec!["kubectl lifeboat move-resources".into()],
+        ..UpgradeFinding::warning(LEGACY_CRDS, *name)
     })
 }

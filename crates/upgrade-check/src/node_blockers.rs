@@ -20,10 +20,13 @@ const CGROUP_V1_REJECTED_SINCE: u32 = 35;
 /// `getCgroupDriverFromCRI`; kubernetes/enhancements: KEP 4033).
 const OLD_RUNTIMES_LAST_RELEASE: u32 = 38;
 /// The first runtime versions that report their cgroup driver.
-const MIN_RUNTIME_VERSIONS: [(&str, (u32, u32)); 2] = [("containerd", (2, 0)), ("cri-o", (1, 28))];
+const MIN_RUNTIME_VERSIONS: [MinRuntimeVersion; 2] = [("containerd", (2, 0)), ("cri-o", (1, 28))];
 const MAX_NAMES: usize = 10_000;
 /// A rebooting node is ready again within this time.
 const REBOOT_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(5);
+
+/// A runtime's name, and a major and minor version.
+type MinRuntimeVersion = (&'static str, (u32, u32));
 
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
@@ -39,7 +42,7 @@ pub(crate) struct Nodes {
     /// Control-plane nodes that are not ready, and since when.
     not_ready: Vec<(Timestamp, String)>,
     /// Nodes with an outdated container runtime, by runtime.
-    old_runtimes: BTreeMap<&'static str, NameSample>,
+    old_runtimes: BTreeMap<MinRuntimeVersion, NameSample>,
 }
 
 impl Nodes {
@@ -158,11 +161,6 @@ impl Nodes {
         let oldest = to.saturating_sub(MAX_SKEW);
         for (minor, nodes) in self.kubelets.range(..oldest) {
             out.push(UpgradeFinding {
-                check: OLD_KUBELETS.into(),
-                subject: format!("1.{minor}"),
-                blocks: true,
-                breaks: UpgradeFailurePhase::During,
-                certainty: FindingCertainty::Certain,
                 problem: format!(
                     "{} {nodes} {} kubelet 1.{minor}. A 1.{to} API server requires kubelet \
                      1.{oldest} or later.",
@@ -174,6 +172,7 @@ impl Nodes {
                  version:"
                 ),
                 commands: vec!["kubectl get nodes".into()],
+                ..UpgradeFinding::blocker(OLD_KUBELETS, format!("1.{minor}"))
             });
         }
         if to >= OLD_RUNTIMES_LAST_RELEASE {
@@ -193,10 +192,6 @@ impl Nodes {
             return;
         }
         out.push(UpgradeFinding {
-            check: CGROUP_V1.into(),
-            subject: "nodes".into(),
-            blocks: true,
-            breaks: UpgradeFailurePhase::During,
             certainty: FindingCertainty::Likely,
             problem: format!(
                 "{} {nodes} {} cgroup v1. Kubelet 1.{CGROUP_V1_REJECTED_SINCE} and later will not \
@@ -209,6 +204,7 @@ impl Nodes {
              cgroup2fs on each node:"
                 .into(),
             commands: vec!["stat -fc %T /sys/fs/cgroup".into()],
+            ..UpgradeFinding::blocker(CGROUP_V1, "nodes")
         });
     }
 }
@@ -216,11 +212,6 @@ impl Nodes {
 /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/upgrade/health.go`, `controlPlaneNodesReady`.
 fn not_ready_finding(nodes: &NameSample) -> UpgradeFinding {
     UpgradeFinding {
-        check: NOT_READY.into(),
-        subject: "control plane".into(),
-        blocks: true,
-        breaks: UpgradeFailurePhase::During,
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "{} {nodes} {} not ready, so kubeadm will refuse to start the upgrade.",
             nodes.pluralize("Control-plane node", "Control-plane nodes"),
@@ -231,6 +222,7 @@ fn not_ready_finding(nodes: &NameSample) -> UpgradeFinding {
          ready:"
                 .into(),
         commands: vec!["kubectl describe nodes -l node-role.kubernetes.io/control-plane".into()],
+        ..UpgradeFinding::blocker(NOT_READY, "control plane")
     }
 }
 
@@ -239,11 +231,6 @@ fn not_ready_finding(nodes: &NameSample) -> UpgradeFinding {
 /// `validators/cgroup_validator_linux.go`).
 fn kubeadm_preflight_finding(nodes: &NameSample) -> UpgradeFinding {
     UpgradeFinding {
-        check: CGROUP_V1.into(),
-        subject: "kubeadm".into(),
-        blocks: true,
-        breaks: UpgradeFailurePhase::During,
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "{} {nodes} {} cgroup v1, so the kubeadm preflight checks will fail and the upgrade \
              will not start.",
@@ -257,6 +244,7 @@ fn kubeadm_preflight_finding(nodes: &NameSample) -> UpgradeFinding {
         commands: vec![
             "kubeadm upgrade apply VERSION --ignore-preflight-errors=SystemVerification".into(),
         ],
+        ..UpgradeFinding::blocker(CGROUP_V1, "kubeadm")
     }
 }
 
@@ -264,10 +252,6 @@ fn kubeadm_preflight_finding(nodes: &NameSample) -> UpgradeFinding {
 /// `cmd/kubeadm/app/phases/upgrade/postupgrade.go`).
 fn overwritten_config_finding(nodes: &NameSample) -> UpgradeFinding {
     UpgradeFinding {
-        check: CGROUP_V1.into(),
-        subject: "kubelet-config".into(),
-        blocks: true,
-        breaks: UpgradeFailurePhase::During,
         certainty: FindingCertainty::Likely,
         problem: format!(
             "{} {nodes} {} cgroup v1, which requires the kubelet setting `failCgroupV1: false`. \
@@ -281,31 +265,25 @@ fn overwritten_config_finding(nodes: &NameSample) -> UpgradeFinding {
              temporary workaround, add `failCgroupV1: false` to the kubelet-config ConfigMap:"
             .into(),
         commands: vec!["kubectl -n kube-system edit configmap kubelet-config".into()],
+        ..UpgradeFinding::blocker(CGROUP_V1, "kubelet-config")
     }
 }
 
-/// Returns the runtime's name if a version such as `containerd://1.7.27` predates `MIN_RUNTIME_VERSIONS`.
-fn old_runtime(text: &str) -> Option<&'static str> {
+/// Returns the minimum that a version such as `containerd://1.7.27` predates, if any.
+fn old_runtime(text: &str) -> Option<MinRuntimeVersion> {
     let (name, version) = text.split_once("://")?;
     let (name, min_version) = MIN_RUNTIME_VERSIONS
         .into_iter()
         .find(|(known, _)| *known == name)?;
     let mut numbers = version.trim_start_matches('v').split('.');
     let mut number = || numbers.next()?.parse().ok();
-    ((number()?, number()?) < min_version).then_some(name)
+    ((number()?, number()?) < min_version).then_some((name, min_version))
 }
 
-fn old_runtimes_finding((name, nodes): (&&'static str, &NameSample)) -> UpgradeFinding {
-    let min_version = MIN_RUNTIME_VERSIONS.iter().find(|(known, _)| known == name);
-    let (major, minor) = min_version
-        .map(|(_, min_version)| *min_version)
-        .unwrap_or_default();
+fn old_runtimes_finding((runtime, nodes): (&MinRuntimeVersion, &NameSample)) -> UpgradeFinding {
+    let (name, (major, minor)) = *runtime;
     UpgradeFinding {
-        check: OLD_RUNTIMES.into(),
-        subject: (*name).into(),
-        blocks: false,
         breaks: UpgradeFailurePhase::After,
-        certainty: FindingCertainty::Possible,
         problem: format!(
             "{} {nodes} {} a version of {name} older than {major}.{minor}. Support for \
              these versions may be removed after Kubernetes 1.{OLD_RUNTIMES_LAST_RELEASE}.",
@@ -316,5 +294,6 @@ fn old_runtimes_finding((name, nodes): (&&'static str, &NameSample)) -> UpgradeF
             "Upgrade {name} to {major}.{minor} or later. To list each node's runtime version:"
         ),
         commands: vec!["kubectl get nodes -o wide".into()],
+        ..UpgradeFinding::warning(OLD_RUNTIMES, name)
     }
 }

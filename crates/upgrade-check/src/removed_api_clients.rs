@@ -95,9 +95,6 @@ impl Writers {
                 continue;
             }
             out.push(UpgradeFinding {
-                check: OLD_CLIENTS.into(),
-                subject: format!("{manager} {kind}"),
-                blocks: false,
                 breaks: UpgradeFailurePhase::After,
                 certainty: FindingCertainty::Likely,
                 problem: format!(
@@ -114,6 +111,7 @@ impl Writers {
                 commands: vec![
                     "kubectl get --raw /metrics | grep ^apiserver_requested_deprecated_apis".into(),
                 ],
+                ..UpgradeFinding::warning(OLD_CLIENTS, format!("{manager} {kind}"))
             });
         }
     }

@@ -4,9 +4,7 @@
 //! Only settings that survive an upgrade count: kubeadm regenerates the manifests and the kubelet
 //! configuration from ConfigMaps, while k3s and RKE2 keep their own files.
 
-use crate::finding::{
-    ETCD_FLAGS, FEATURE_GATES, FLAGS, FindingCertainty, UpgradeFailurePhase, UpgradeFinding,
-};
+use crate::finding::{ETCD_FLAGS, FEATURE_GATES, FLAGS, UpgradeFailurePhase, UpgradeFinding};
 use crate::observed_object::ObservedObject;
 use crate::release_removals::releases;
 use crate::upgrade_path::{Distribution, InstallsEtcd, Upgrade};
@@ -148,9 +146,8 @@ impl Flags {
         };
         let mut components = Vec::new();
         for (field, component) in COMPONENTS {
-            let arguments = self.kubeadm.as_ref();
-            let arguments =
-                arguments.and_then(|components| components.pointer(&format!("/{field}/extraArgs")));
+            let path = format!("/{field}/extraArgs");
+            let arguments = self.kubeadm.as_ref().and_then(|all| all.pointer(&path));
             let name = format!("{}.extraArgs", field.replace('/', "."));
             components.push(ComponentArgs {
                 component: component.into(),
@@ -183,11 +180,6 @@ impl Flags {
 
 fn invalid_kubeadm_config_finding() -> UpgradeFinding {
     UpgradeFinding {
-        check: FLAGS.into(),
-        subject: "kubeadm-config".into(),
-        blocks: true,
-        breaks: UpgradeFailurePhase::During,
-        certainty: FindingCertainty::Certain,
         problem: "The configuration in the kubeadm-config ConfigMap is missing or is not valid \
              YAML. kubeadm cannot upgrade the cluster without it. The control-plane flags \
              and feature gates could not be checked either."
@@ -199,6 +191,7 @@ fn invalid_kubeadm_config_finding() -> UpgradeFinding {
             "kubectl -n kube-system edit configmap kubeadm-config".into(),
             "kubectl lifeboat history configmap/kubeadm-config -n kube-system -p".into(),
         ],
+        ..UpgradeFinding::blocker(FLAGS, "kubeadm-config")
     }
 }
 
@@ -307,6 +300,15 @@ fn parse_rancher_config(path: &str, text: &str, node: &str) -> Vec<ComponentArgs
 }
 
 impl ComponentArgs {
+    /// Starts a finding that is fixed by editing these settings.
+    fn blocker(&self, check: &str, subject: &str) -> UpgradeFinding {
+        UpgradeFinding {
+            advice: self.location.advice(),
+            commands: vec![self.location.command.clone()],
+            ..UpgradeFinding::blocker(check, format!("{subject}: {}", self.location.name))
+        }
+    }
+
     fn flags_finding(&self, upgrade: &Upgrade) -> Option<UpgradeFinding> {
         let is_etcd = self.component == ETCD;
         let removed_in = |name: &str| {
@@ -341,15 +343,12 @@ impl ComponentArgs {
         let component = &self.component;
         let names = Vec::from_iter(removed).join(", ");
         (!names.is_empty()).then(|| UpgradeFinding {
-            check: if is_etcd { ETCD_FLAGS } else { FLAGS }.into(),
-            subject: format!("{component}: {}", self.location.name),
             blocks: !is_in_file,
             breaks: if is_in_file {
                 UpgradeFailurePhase::After
             } else {
                 UpgradeFailurePhase::During
             },
-            certainty: FindingCertainty::Certain,
             problem: if is_in_file {
                 format!(
                     "The target version of {component} no longer supports these flags and \
@@ -362,7 +361,7 @@ impl ComponentArgs {
                 )
             },
             advice,
-            commands: vec![self.location.command.clone()],
+            ..self.blocker(if is_etcd { ETCD_FLAGS } else { FLAGS }, component)
         })
     }
 
@@ -384,21 +383,12 @@ impl ComponentArgs {
         }
         let names = Vec::from_iter(removed).join(", ");
         (!names.is_empty()).then(|| UpgradeFinding {
-            check: FLAGS.into(),
-            subject: format!(
-                "{} --runtime-config: {}",
-                self.component, self.location.name
-            ),
-            blocks: true,
-            breaks: UpgradeFailurePhase::During,
-            certainty: FindingCertainty::Certain,
             problem: format!(
                 "The target version of {} will fail to start because it no longer supports \
                  these API versions in --runtime-config: {names}.",
                 self.component
             ),
-            advice: self.location.advice(),
-            commands: vec![self.location.command.clone()],
+            ..self.blocker(FLAGS, &format!("{} --runtime-config", self.component))
         })
     }
 
@@ -432,19 +422,13 @@ impl ComponentArgs {
             }
         }
         (!rejected.is_empty()).then(|| UpgradeFinding {
-            check: FEATURE_GATES.into(),
-            subject: format!("{}: {}", self.component, self.location.name),
-            blocks: true,
-            breaks: UpgradeFailurePhase::During,
-            certainty: FindingCertainty::Certain,
             problem: format!(
                 "The target version of {} will fail to start because it no longer accepts these \
                  feature gate settings: {}.",
                 self.component,
                 rejected.join(", ")
             ),
-            advice: self.location.advice(),
-            commands: vec![self.location.command.clone()],
+            ..self.blocker(FEATURE_GATES, &self.component)
         })
     }
 }

@@ -199,15 +199,11 @@ fn built_in_finding(
         )
     };
     Some(UpgradeFinding {
-        check: UNREADABLE_OBJECTS.into(),
-        subject: name.into(),
-        blocks: true,
         breaks: if is_already_broken {
             UpgradeFailurePhase::Before
         } else {
             UpgradeFailurePhase::During
         },
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "{} {kind} {} {} stored as {api_version}: {objects}. Starting with Kubernetes \
              1.{since}, the API server cannot decode {}, which causes list requests for \
@@ -219,6 +215,7 @@ fn built_in_finding(
         ),
         advice,
         commands,
+        ..UpgradeFinding::blocker(UNREADABLE_OBJECTS, name)
     })
 }
 
@@ -315,11 +312,7 @@ impl Crd {
             )
         };
         UpgradeFinding {
-            check: UNREADABLE_CUSTOM_RESOURCES.into(),
-            subject: format!("{name} {}", versions.join(", ")),
-            blocks: true,
             breaks: UpgradeFailurePhase::Before,
-            certainty: FindingCertainty::Certain,
             problem: format!(
                 "{}. The CRD no longer defines {}, so the API server cannot list any {name}.",
                 counts.join(". "),
@@ -331,6 +324,10 @@ impl Crd {
             ),
             advice: advice.into(),
             commands,
+            ..UpgradeFinding::blocker(
+                UNREADABLE_CUSTOM_RESOURCES,
+                format!("{name} {}", versions.join(", ")),
+            )
         }
     }
 
@@ -349,11 +346,7 @@ impl Crd {
             .flag("--subresource=status --type=merge")
             .option("-p", json!({"status": {"storedVersions": [storage]}}));
         Some(UpgradeFinding {
-            check: OLD_CUSTOM_VERSIONS.into(),
-            subject: format!("{name} {version}"),
-            blocks: false,
             breaks: UpgradeFailurePhase::After,
-            certainty: FindingCertainty::Possible,
             problem: if is_recorded {
                 format!(
                     "{counts}. The CRD no longer serves this version but still lists it in \
@@ -372,6 +365,7 @@ impl Crd {
                  that the storage version does not define will be dropped."
                 .into(),
             commands: vec![save.into(), command.into()],
+            ..UpgradeFinding::warning(OLD_CUSTOM_VERSIONS, format!("{name} {version}"))
         })
     }
 
@@ -388,9 +382,6 @@ impl Crd {
         };
         let name = &self.name;
         out.push(UpgradeFinding {
-            check: CONVERSION_WEBHOOKS.into(),
-            subject: name.clone(),
-            blocks: false,
             breaks: UpgradeFailurePhase::Before,
             certainty: FindingCertainty::Certain,
             problem: format!(
@@ -399,6 +390,7 @@ impl Crd {
             ),
             advice: "Fix the conversion webhook. To check its pods:".into(),
             commands: vec![service.get_pods_command().into()],
+            ..UpgradeFinding::warning(CONVERSION_WEBHOOKS, name)
         });
     }
 }

@@ -249,10 +249,7 @@ impl Webhooks {
                 ""
             };
             out.push(UpgradeFinding {
-                check: WEBHOOKS.into(),
-                subject: format!("{kind}/{configuration} {name}"),
                 blocks: !has_conditions && write.namespace != Some(ANY_NAMESPACE),
-                breaks: UpgradeFailurePhase::During,
                 certainty: if *has_conditions { FindingCertainty::Possible } else { FindingCertainty::Likely },
                 problem: format!(
                     "Webhook {name} fails closed (failurePolicy: Fail), and its Service \
@@ -268,6 +265,7 @@ impl Webhooks {
                         .option("-p", serde_json::json!([{"op": "add", "path": format!("/webhooks/{index}/failurePolicy"), "value": "Ignore"}]))
                         .into(),
                 ],
+                ..UpgradeFinding::blocker(WEBHOOKS, format!("{kind}/{configuration} {name}"))
             });
         }
         for api_service in &self.api_services {
@@ -290,9 +288,6 @@ impl Webhooks {
                 _ => service.get_pods_command(),
             };
             out.push(UpgradeFinding {
-                check: API_SERVICES.into(),
-                subject: name.clone(),
-                blocks: false,
                 breaks: UpgradeFailurePhase::Before,
                 certainty: FindingCertainty::Certain,
                 problem: format!(
@@ -309,6 +304,7 @@ impl Webhooks {
                     _ => "Fix the component that serves this API. To check its pods:".into(),
                 },
                 commands: vec![command.into()],
+                ..UpgradeFinding::warning(API_SERVICES, name)
             });
         }
     }

@@ -50,11 +50,9 @@ impl Upgrade {
 
     pub(crate) fn installs_etcd(&self, minor: (u32, u32)) -> InstallsEtcd {
         match (self.etcd.map(EtcdVersion::minor), self.next_etcd) {
-            (Some(now), _) if now >= minor => InstallsEtcd::No,
-            (None, _) => InstallsEtcd::No,
-            (Some(_), Some(next)) if next >= minor => InstallsEtcd::Yes,
-            (Some(_), Some(_)) => InstallsEtcd::No,
-            (Some(_), None) => InstallsEtcd::Unknown,
+            (Some(now), Some(next)) if now < minor && minor <= next => InstallsEtcd::Yes,
+            (Some(now), None) if now < minor => InstallsEtcd::Unknown,
+            _ => InstallsEtcd::No,
         }
     }
 }

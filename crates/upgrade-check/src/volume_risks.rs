@@ -1,6 +1,6 @@
 //! Finds pods that use removed volume plugins, and terminating claims that a drain would delete.
 
-use crate::finding::{FindingCertainty, NameSample, UpgradeFailurePhase, UpgradeFinding, VOLUMES};
+use crate::finding::{NameSample, UpgradeFailurePhase, UpgradeFinding, VOLUMES};
 use crate::observed_object::{ObservedObject, array_at};
 use crate::upgrade_path::Upgrade;
 use jiff::{SignedDuration, Timestamp};
@@ -34,11 +34,6 @@ const DELETION_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 /// kubernetes/kubernetes: `pkg/controller/volume/pvcprotection`.
 fn terminating_claims_finding(claims: &NameSample) -> UpgradeFinding {
     UpgradeFinding {
-        check: VOLUMES.into(),
-        subject: "deleted claims".into(),
-        blocks: true,
-        breaks: UpgradeFailurePhase::During,
-        certainty: FindingCertainty::Certain,
         problem: format!(
             "{} {claims} {} marked for deletion but still in use by pods. When those pods are \
              evicted during the upgrade, the deletion will complete, which usually destroys \
@@ -50,6 +45,7 @@ fn terminating_claims_finding(claims: &NameSample) -> UpgradeFinding {
              affected claims, look for the status Terminating:"
             .into(),
         commands: vec!["kubectl get pvc -A".into()],
+        ..UpgradeFinding::blocker(VOLUMES, "deleted claims")
     }
 }
 
@@ -113,11 +109,7 @@ impl Volumes {
                 continue;
             };
             out.push(UpgradeFinding {
-                check: VOLUMES.into(),
-                subject: (*volume).into(),
-                blocks: true,
                 breaks: UpgradeFailurePhase::After,
-                certainty: FindingCertainty::Certain,
                 problem: format!(
                     "{} {pods} {} the {volume} volume type. Kubelet 1.{minor} and later \
                      cannot mount such volumes{exception}, so {} will not start on upgraded \
@@ -134,6 +126,7 @@ impl Volumes {
                         .pipe(ShellCommand::new("grep -v '<none>$'"))
                         .into(),
                 ],
+                ..UpgradeFinding::blocker(VOLUMES, *volume)
             });
         }
     }

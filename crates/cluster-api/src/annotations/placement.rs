@@ -190,12 +190,9 @@ pub fn decide_volumes(
     let class = class.or(cluster.default_class.as_deref());
     let none = |reason: &str| Ok(BackupVolumeDecision::None(reason.into()));
     match mode {
-        StorageMode::Auto => {
-            none("backup volumes are disabled: storage type auto uses the nodes' local disks")
-        }
-        StorageMode::HostPath => {
-            none("backup volumes are disabled: storage type hostPath uses the nodes' local disks")
-        }
+        StorageMode::Auto | StorageMode::HostPath => none(&format!(
+            "backup volumes are disabled: storage type {mode} uses the nodes' local disks"
+        )),
         StorageMode::Pvc => match class {
             Some(class) => Ok(BackupVolumeDecision::Class(class.into())),
             None => Err(InvalidSetting(format!(
