@@ -1,13 +1,12 @@
 //! Writes the control-plane archive and reads it back. A failure here does not fail the backup.
 
-use super::error::{BackupRunError, Result, write_error};
-use super::read_back;
-use super::reclaim_space::SpaceGuard;
-use disk::durable_file;
-use disk::durable_file::SYNC_INTERVAL_BYTES;
+use crate::error::{BackupRunError, Result, write_error};
+use crate::read_back;
+use crate::reclaim_space::SpaceGuard;
+use disk::durable_file::{self, SYNC_INTERVAL_BYTES};
 use disk::progress::{NoopMonitor, SharedMonitor};
 use host::control_plane_archive;
-use repository::directory::block_hashes;
+use repository::directory::block_hashes::BlockHasher;
 use repository::verify::checksums::HashingWriter;
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,7 +20,7 @@ pub(crate) struct ArchiveOutcome {
     pub(crate) file: Option<(String, u64)>,
 }
 
-/// Archives the control-plane files. On failure, `lacks` says what is missing.
+/// Archives the control-plane files. On failure, `missing` says what is missing.
 pub(crate) fn archive_control_plane(
     root: &Path,
     dirs: &[PathBuf],
@@ -41,22 +40,14 @@ pub(crate) fn archive_control_plane(
     if stopped {
         return Err(BackupRunError::Stopped);
     }
-    match written {
-        Ok(written) => Ok(written),
-        Err(error) => {
-            // An incomplete archive could be mistaken for a complete one.
-            match durable_file::remove_file(path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(write_error(path)(error));
-                }
-                _ => {}
-            }
-            Ok(ArchiveOutcome {
-                missing: vec![format!("no files were archived: {error}")],
-                ..ArchiveOutcome::default()
-            })
-        }
-    }
+    written.or_else(|error| {
+        // An incomplete archive could be mistaken for a complete one.
+        durable_file::remove_file_if_exists(path).map_err(write_error(path))?;
+        Ok(ArchiveOutcome {
+            missing: vec![format!("no files were archived: {error}")],
+            ..ArchiveOutcome::default()
+        })
+    })
 }
 
 fn write_archive(
@@ -65,50 +56,32 @@ fn write_archive(
     path: &Path,
     check_continue: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<ArchiveOutcome> {
-    let file = PeriodicSyncWriter {
+    let mut file = ArchiveFile {
         file: durable_file::create(path)?,
+        hashes: BlockHasher::default(),
         unsynced_bytes: 0,
     };
-    let mut out = HashingWriter::new(file);
-    let mut hashes = block_hashes::BlockHasher::default();
-    let archived = {
-        let mut writer = BlockHashingWriter(&mut out, &mut hashes);
-        control_plane_archive::create_archive(root, dirs, &mut writer, check_continue)?
-    };
-    durable_file::sync(&out.out.file)?;
-    let read = read_back::compare(path, &hashes.finish(), &NoopMonitor);
+    let mut out = HashingWriter::new(&mut file);
+    let archived = control_plane_archive::create_archive(root, dirs, &mut out, check_continue)?;
+    let digest_and_size = (out.hex(), out.bytes);
+    durable_file::sync(&file.file)?;
+    let read = read_back::compare(path, &file.hashes.finish(), &NoopMonitor);
     read.map_err(io::Error::other)?;
     Ok(ArchiveOutcome {
         warnings: archived.warnings,
         missing: archived.missing,
-        file: Some((out.hex(), out.bytes)),
+        file: Some(digest_and_size),
     })
 }
 
-struct BlockHashingWriter<'b>(
-    &'b mut HashingWriter<PeriodicSyncWriter>,
-    &'b mut block_hashes::BlockHasher,
-);
-
-impl Write for BlockHashingWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.0.write(bytes)?;
-        self.1.update(bytes.get(..written).unwrap_or_default());
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
-/// A file that is synced every few MiB while it is written.
-struct PeriodicSyncWriter {
+/// A file that is hashed block by block and synced every few MiB while it is written.
+struct ArchiveFile {
     file: File,
+    hashes: BlockHasher,
     unsynced_bytes: u64,
 }
 
-impl Write for PeriodicSyncWriter {
+impl Write for ArchiveFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         durable_file::append(&mut self.file, bytes)?;
         self.unsynced_bytes += bytes.len() as u64;
@@ -116,6 +89,7 @@ impl Write for PeriodicSyncWriter {
             self.unsynced_bytes = 0;
             durable_file::sync_data(&self.file)?;
         }
+        self.hashes.update(bytes);
         Ok(bytes.len())
     }
 

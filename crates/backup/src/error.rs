@@ -1,6 +1,7 @@
 //! Defines the errors of a backup run.
 
 use disk::DiskHangError;
+use disk::progress::ProgressMonitor;
 use etcd_client::MemberError;
 use etcd_file::FileAccessError;
 use policy::failure_reason::FailureReason;
@@ -190,4 +191,12 @@ pub(crate) fn write_error(path: &Path) -> impl FnOnce(io::Error) -> BackupRunErr
         path: path.into(),
         source,
     }
+}
+
+/// Fails if the run has been asked to stop.
+pub(crate) fn check_not_stopped(monitor: &dyn ProgressMonitor) -> Result<()> {
+    if monitor.advance(0).is_break() {
+        return Err(BackupRunError::Stopped);
+    }
+    Ok(())
 }

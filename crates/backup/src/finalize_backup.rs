@@ -1,35 +1,30 @@
 //! Completes a verified snapshot with its block hashes, its archive and, last, its metadata.
 
-use super::control_plane_archive::archive_control_plane;
-use super::error::{BackupRunError, Result, write_error};
-use super::reclaim_space::SpaceGuard;
-use super::settings::BackupRunSettings;
-use super::snapshot_source::CapturedSnapshot;
-use disk::DiskWatchdog;
-use disk::durable_file;
+use crate::control_plane_archive::archive_control_plane;
+use crate::error::{Result, check_not_stopped, write_error};
+use crate::reclaim_space::SpaceGuard;
+use crate::settings::BackupRunSettings;
+use crate::snapshot_source::CapturedSnapshot;
+use crate::verify::SnapshotCheckOutcome;
 use disk::progress::SharedMonitor;
+use disk::{DiskWatchdog, durable_file};
 use etcd_client::{MemberListEntry, MemberStatus};
-use etcd_file::mvcc::ContentSummary;
 use jiff::Timestamp;
 use kubernetes_objects::{created_at, object_uid};
-use policy::metadata;
 use policy::metadata::{
-    BackupMetadata, KubernetesClusterIdentity, Level, QuotaUsage, ReadBack, RecordedClusterMember,
+    self, BackupMetadata, KubernetesClusterIdentity, Level, QuotaUsage, RecordedClusterMember,
     SnapshotSource, SourceMemberMetadata,
 };
-use repository::directory::StagingDir;
-use repository::directory::block_hashes;
 use repository::directory::file_names::{METADATA_FILE, archive_file, snapshot_file};
+use repository::directory::stored_backup::MAX_METADATA_BYTES;
+use repository::directory::{StagingDir, block_hashes};
 use repository::verify::report::snapshot_metadata;
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 use text::hex::hex;
-
-/// The size limit that readers apply to the metadata file.
-const MAX_METADATA_BYTES: u64 = repository::directory::stored_backup::MAX_METADATA_BYTES;
 
 /// The file paths of a backup in progress. They are owned so that they can move to other threads.
 #[derive(Clone)]
@@ -58,10 +53,7 @@ impl StagingPaths {
 
     pub(crate) async fn remove_snapshot(&self, disk: &DiskWatchdog) -> Result<()> {
         let path = self.snapshot.clone();
-        let remove = move || match durable_file::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(write_error(&path)(error)),
-            _ => Ok(()),
-        };
+        let remove = move || durable_file::remove_file_if_exists(&path).map_err(write_error(&path));
         disk.run("removing a snapshot", remove).await?
     }
 }
@@ -99,13 +91,8 @@ pub(crate) struct VerifiedSnapshot {
     pub(crate) linearized: bool,
     pub(crate) started_at: Timestamp,
     pub(crate) captured: CapturedSnapshot,
-    pub(crate) summary: ContentSummary,
-    pub(crate) read_back: ReadBack,
+    pub(crate) checked: SnapshotCheckOutcome,
     pub(crate) verified: Vec<Level>,
-    /// A description of the missing records. If set, the snapshot does not count as verified.
-    pub(crate) incomplete: Option<String>,
-    /// Why a restore would refuse the snapshot.
-    pub(crate) not_restorable: Option<String>,
     pub(crate) compared_at: Option<Timestamp>,
     pub(crate) warnings: Vec<String>,
     pub(crate) took: StepTimings,
@@ -124,13 +111,13 @@ pub(crate) fn write_hashes_and_archive(
         status,
         peers,
         captured,
-        summary,
+        checked,
         mut warnings,
         mut took,
         ..
     } = snapshot;
     let mut sha256 = BTreeMap::from([(files.snapshot_name.clone(), captured.file_sha256)]);
-    let written = captured.written;
+    let (written, summary) = (captured.written, checked.summary);
     let mut written_bytes = written.file_bytes;
     durable_file::write(&files.blocks, &written.blocks).map_err(write_error(&files.blocks))?;
     sha256.insert(
@@ -149,9 +136,7 @@ pub(crate) fn write_hashes_and_archive(
         }
         took.end("resources");
     }
-    if monitor.advance(0).is_break() {
-        return Err(BackupRunError::Stopped);
-    }
+    check_not_stopped(&**monitor)?;
     Ok(BackupMetadata {
         is_brought: false,
         seen_revision: None,
@@ -192,10 +177,10 @@ pub(crate) fn write_hashes_and_archive(
             .map(|shared| shared.base_name.clone()),
         changed_bytes: written.shared.as_ref().map(|shared| shared.changed_bytes),
         verified: snapshot.verified,
-        incomplete: snapshot.incomplete,
-        not_restorable: snapshot.not_restorable,
+        incomplete: checked.incomplete,
+        not_restorable: checked.not_restorable,
         damage: None,
-        read_back: Some(snapshot.read_back),
+        read_back: Some(checked.read_back),
         archive_missing,
         encryption: settings.encryption.clone(),
         compared_at: snapshot.compared_at,
@@ -207,7 +192,7 @@ pub(crate) fn write_hashes_and_archive(
 
 /// Writes the metadata, which completes the backup.
 pub(crate) fn write_backup_metadata(files: &StagingPaths, record: &BackupMetadata) -> Result<()> {
-    let path: &Path = &files.record;
+    let path = &files.record;
     let json = record
         .to_json()
         .map_err(|error| write_error(path)(io::Error::other(error)))?;

@@ -10,17 +10,6 @@
 //! SIGTERM ends them.
 //!
 //! A backup is flagged as not restorable by the same check that a restore applies.
-//!
-//! - [`node_discovery`]: discovers what to back up on this node.
-//! - `runner`: runs the stages in order.
-//! - `reclaim_space`: free disk space beforehand, and protect the reserve while
-//!   writing.
-//! - `snapshot_source`, `snapshot_writer`, `reflink_base`: write the snapshot, sharing unchanged
-//!   pages with an earlier one.
-//! - `metadata_queries`, [`quota`]: query the member while the snapshot is taken.
-//! - `verify`, `finalize_backup`, `logbook`: verify the snapshot, write its metadata and record the
-//!   result.
-//! - [`change_feed`]: feeds the change log between backups.
 
 pub mod change_feed;
 mod control_plane_archive;

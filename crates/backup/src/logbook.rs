@@ -1,11 +1,10 @@
 //! Records the outcome of each backup run in the logbook.
 
-use super::error::{BackupRunError, Result};
-use super::events::BackupRunEvent;
-use super::runner::{BackupRunner, PublishedBackup};
-use super::settings::BackupRunSettings;
+use crate::error::{BackupRunError, Result};
+use crate::events::BackupRunEvent;
+use crate::runner::{BackupRunner, PublishedBackup};
+use crate::settings::BackupRunSettings;
 use policy::failure_reason::FailureReason;
-use policy::metadata::BackupMetadata;
 use policy::retention::tiers::RetentionConfig;
 use repository::logbook::LogbookEvent;
 use repository::logbook::event::{
@@ -13,7 +12,7 @@ use repository::logbook::event::{
     truncate_problem,
 };
 use repository::logbook::file::Logbook;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 impl BackupRunner {
     /// Takes a backup, then prunes older backups of the same origin according to `keep`. An
@@ -25,21 +24,20 @@ impl BackupRunner {
         settings: &BackupRunSettings,
         keep: RetentionConfig,
     ) -> Result<PublishedBackup> {
-        let detected_cause = Arc::new(Mutex::new(None));
+        let detected_cause = Arc::new(OnceLock::new());
         let (cause_slot, on_event) = (detected_cause.clone(), self.on_event.clone());
         let runner = BackupRunner {
             on_event: Arc::new(move |event| {
                 if let Some(cause) = new_incarnation_cause(&event) {
-                    *cause_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(cause);
+                    // A run publishes at most one verified backup, so there is only one cause.
+                    let _ = cause_slot.set(cause);
                 }
                 on_event(event);
             }),
             ..self.clone()
         };
         let result = runner.run_with_retry(settings, keep).await;
-        let cause = *detected_cause
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let cause = detected_cause.get().copied();
         match &result {
             Ok(published) => {
                 self.write_logbook_event(backup_event(published, settings), cause)
@@ -108,7 +106,7 @@ fn incarnation_event(cause: NewIncarnationCause, backup: &BackupSuccessEvent) ->
 
 fn backup_event(published: &PublishedBackup, settings: &BackupRunSettings) -> LogbookEvent {
     let name = published.path.file_name().unwrap_or_default();
-    let record: &BackupMetadata = &published.record;
+    let record = &published.record;
     let took = record.finished_at.duration_since(record.started_at);
     LogbookEvent::Backup(BackupSuccessEvent {
         name: name.to_string_lossy().into_owned(),

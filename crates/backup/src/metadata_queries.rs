@@ -1,8 +1,8 @@
 //! Queries the member concurrently with the snapshot: for the quotas, and for data in etcd's v2
 //! store, which snapshots do not contain.
 
-use super::settings::BackupRunSettings;
 use crate::quota::MemberQuotas;
+use crate::settings::BackupRunSettings;
 use disk::DiskWatchdog;
 use disk::regular_file::read_small;
 use etcd_client::v2_api::has_v2_keys;

@@ -7,7 +7,6 @@ use host::local_address::is_local_endpoint;
 use platform::{LocatedEtcd, Platform, PlatformError};
 use policy::failure_reason::FailureReason;
 use policy::metadata::{SnapshotSource, Trigger};
-use std::fmt;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
@@ -42,7 +41,8 @@ pub struct NodeDiscoveryOptions {
     pub reserve_bytes: Option<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
 pub struct NodeDiscoveryError {
     text: String,
     /// The message to use where the context already says that the node has no etcd.
@@ -50,14 +50,6 @@ pub struct NodeDiscoveryError {
     /// Distinguishes a node without etcd from a failure.
     pub reason: FailureReason,
 }
-
-impl fmt::Display for NodeDiscoveryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for NodeDiscoveryError {}
 
 impl From<String> for NodeDiscoveryError {
     fn from(text: String) -> Self {
@@ -154,10 +146,7 @@ impl NodeDiscoveryOptions {
             encryption: Vec::new(),
             kubernetes: located.kubernetes,
             source: self.source.clone(),
-            data_dir: match &self.data_dir {
-                Some(dir) => Some(dir.clone()),
-                None => resolve(located.data_dir),
-            },
+            data_dir: self.data_dir.clone().or_else(|| resolve(located.data_dir)),
             max_bytes_per_s: self.max_bytes_per_s,
             reserve_bytes: self.reserve_bytes,
         };
@@ -262,26 +251,19 @@ fn select_local_endpoint(endpoints: &str) -> Result<String, NodeDiscoveryError> 
         .map(str::trim)
         .filter(|endpoint| !endpoint.is_empty())
         .collect();
-    match all.as_slice() {
-        [] => Err(
-            "--endpoints is empty; specify the local etcd member's endpoint"
-                .to_string()
-                .into(),
-        ),
-        [only] => Ok((*only).to_string()),
-        several => several
-            .iter()
-            .find(|endpoint| is_local_endpoint(endpoint))
-            .map(|endpoint| (*endpoint).to_string())
-            .ok_or_else(|| {
-                format!(
-                    "none of the endpoints in {} is on this node; specify only the local \
-                     member's endpoint",
-                    ShellCommand::fragment().option("--endpoints", endpoints)
-                )
-                .into()
-            }),
-    }
+    let problem = match all.as_slice() {
+        [] => "--endpoints is empty; specify the local etcd member's endpoint".into(),
+        [only] => return Ok((*only).into()),
+        several => match several.iter().find(|endpoint| is_local_endpoint(endpoint)) {
+            Some(local) => return Ok((*local).into()),
+            None => format!(
+                "none of the endpoints in {} is on this node; specify only the local member's \
+                 endpoint",
+                ShellCommand::fragment().option("--endpoints", endpoints)
+            ),
+        },
+    };
+    Err(problem.into())
 }
 
 #[cfg(test)]

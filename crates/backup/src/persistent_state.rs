@@ -36,10 +36,7 @@ impl PersistentRunState {
     /// Loads the state, or returns the default if the file is unreadable.
     pub(crate) fn load(repository: &Repository) -> PersistentRunState {
         let json = read_small(&repository.root().join(FILE), MAX_BYTES);
-        let state = json
-            .ok()
-            .and_then(|json| serde_json::from_slice(&json).ok());
-        state.unwrap_or_default()
+        serde_json::from_slice(&json.unwrap_or_default()).unwrap_or_default()
     }
 
     pub(crate) fn save(&mut self, repository: &LockedRepository) -> Result<(), RepositoryError> {

@@ -1,11 +1,10 @@
 //! Reads a file back from disk and compares it with the data that was written.
 
-use super::error::{BackupRunError, Result};
+use crate::error::{BackupRunError, Result, write_error};
 use disk::direct_read::UncachedFile;
 use disk::progress::ProgressMonitor;
 use policy::metadata::ReadBack;
-use repository::directory::block_hashes;
-use repository::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
+use repository::directory::block_hashes::{self, BLOCK_BYTES, BlockHashes};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -18,12 +17,8 @@ pub(crate) fn compare(
     hashes: &[u8],
     monitor: &dyn ProgressMonitor,
 ) -> Result<ReadBack> {
-    compare_blocks(
-        path,
-        hashes,
-        std::slice::from_ref(&(0..usize::MAX)),
-        monitor,
-    )
+    let all = 0..usize::MAX;
+    compare_blocks(path, hashes, &[all], monitor)
 }
 
 /// Compares the given blocks of the file on disk with `hashes`.
@@ -33,13 +28,10 @@ pub(crate) fn compare_blocks(
     blocks: &[Range<usize>],
     monitor: &dyn ProgressMonitor,
 ) -> Result<ReadBack> {
-    let read_error = |source| BackupRunError::Write {
-        path: path.into(),
-        source,
-    };
-    let file = UncachedFile::open(path).map_err(|error| read_error(io::Error::other(error)))?;
-    let hashes =
-        BlockHashes::parse(hashes).map_err(|problem| read_error(io::Error::other(problem)))?;
+    let file = UncachedFile::open(path).map_err(io::Error::other);
+    let file = file.map_err(write_error(path))?;
+    let hashes = BlockHashes::parse(hashes).map_err(io::Error::other);
+    let hashes = hashes.map_err(write_error(path))?;
     let blocks = blocks
         .iter()
         .map(|span| span.start..span.end.min(hashes.len()));
@@ -49,17 +41,13 @@ pub(crate) fn compare_blocks(
     for span in blocks {
         let mut stopped = false;
         let limit = MAX_REPORTED_RANGES - corrupt.len();
-        corrupt.extend(block_hashes::find_corrupt_blocks_in(
-            span,
-            &file,
-            &hashes,
-            limit,
-            &mut |bytes| {
-                let next = monitor.advance(bytes);
-                stopped = next.is_break();
-                next
-            },
-        ));
+        let progress = &mut |bytes| {
+            let next = monitor.advance(bytes);
+            stopped = next.is_break();
+            next
+        };
+        let found = block_hashes::find_corrupt_blocks_in(span, &file, &hashes, limit, progress);
+        corrupt.extend(found);
         if stopped {
             return Err(BackupRunError::Stopped);
         }

@@ -9,7 +9,8 @@
 //! nothing more if the space does not appear. `syncfs` would make btrfs release it at once, but
 //! would also flush all other dirty pages on a disk that etcd may share.
 
-use super::error::{BackupRunError, Result};
+use crate::error::{BackupRunError, Result, check_not_stopped};
+use crate::events::BackupRunEvent;
 use crate::persistent_state::{PendingReclaim, PersistentRunState};
 use disk::direct_read::BTRFS_SUPER_MAGIC;
 use disk::progress::SharedMonitor;
@@ -78,12 +79,7 @@ impl SpaceGuard {
 pub(crate) struct SpaceReclaimer<'r> {
     pub(crate) repository: &'r LockedRepository,
     pub(crate) monitor: &'r SharedMonitor,
-    /// Called for each removed backup.
-    pub(crate) on_removed: &'r dyn Fn(&BackupRemoval),
-    /// Called with the new start of the change log after it was truncated.
-    pub(crate) on_truncated: &'r dyn Fn(Timestamp),
-    /// Called with the error of each failed removal.
-    pub(crate) on_error: &'r dyn Fn(String),
+    pub(crate) on_event: &'r dyn Fn(BackupRunEvent),
     pub(crate) now: Timestamp,
     /// The initial backups. They are read once, because a removal does not affect the others.
     pub(crate) candidates: OnceCell<Vec<BackupCandidate>>,
@@ -157,9 +153,7 @@ impl SpaceReclaimer<'_> {
         stuck: &mut BTreeSet<String>,
     ) -> Result<bool> {
         for removal in removals {
-            if self.monitor.advance(0).is_break() {
-                return Err(BackupRunError::Stopped);
-            }
+            check_not_stopped(&**self.monitor)?;
             let free_bytes_before = self.free_bytes()?;
             if free_bytes_before >= target_bytes {
                 break;
@@ -196,11 +190,15 @@ impl SpaceReclaimer<'_> {
     fn remove(&self, removal: &BackupRemoval, stuck: &mut BTreeSet<String>) -> bool {
         match self.repository.remove(&removal.name) {
             Ok(true) => {
-                (self.on_removed)(removal);
+                (self.on_event)(if removal.is_history {
+                    BackupRunEvent::HistoryRemovedForSpace(removal.clone())
+                } else {
+                    BackupRunEvent::RemovedForSpace(removal.clone())
+                });
                 return true;
             }
             Ok(false) => {}
-            Err(error) => (self.on_error)(error.to_string()),
+            Err(error) => (self.on_event)(BackupRunEvent::RemovalFailed(error.to_string())),
         }
         stuck.insert(removal.name.clone());
         false
@@ -254,18 +252,16 @@ impl SpaceReclaimer<'_> {
             if !is_locked || Instant::now() >= deadline {
                 break freed;
             }
-            if self.monitor.advance(0).is_break() {
-                return Err(BackupRunError::Stopped);
-            }
+            check_not_stopped(&**self.monitor)?;
             std::thread::sleep(POLL_INTERVAL);
         };
         if let Some(problem) = freed.problem {
-            (self.on_error)(problem.to_string());
+            (self.on_event)(BackupRunEvent::RemovalFailed(problem.to_string()));
         }
         let Some(since) = freed.since else {
             return Ok(());
         };
-        (self.on_truncated)(since);
+        (self.on_event)(BackupRunEvent::ChangesRemovedForSpace(since));
         self.wait_best_effort(
             ".changes".into(),
             free_bytes_before,
@@ -284,9 +280,7 @@ impl SpaceReclaimer<'_> {
         let free_bytes_before = self.free_bytes()?;
         let mut expected_bytes: u64 = 0;
         for removal in tiered {
-            if self.monitor.advance(0).is_break() {
-                return Err(BackupRunError::Stopped);
-            }
+            check_not_stopped(&**self.monitor)?;
             if !self.remove(removal, stuck) {
                 break;
             }
@@ -341,9 +335,7 @@ impl SpaceReclaimer<'_> {
             if Instant::now() >= deadline {
                 return Err(pending.error(free_bytes, target_bytes));
             }
-            if self.monitor.advance(0).is_break() {
-                return Err(BackupRunError::Stopped);
-            }
+            check_not_stopped(&**self.monitor)?;
             std::thread::sleep(POLL_INTERVAL);
         }
     }

@@ -1,12 +1,11 @@
 //! Selects the earlier backup with which a new snapshot shares its unchanged pages.
 
-use super::events::BackupRunEvent;
+use crate::events::BackupRunEvent;
 use disk::direct_read::BTRFS_SUPER_MAGIC;
 use disk::regular_file::RegularFile;
 use etcd_client::MemberStatus;
 use policy::metadata::Level;
-use repository::directory::disk_usage;
-use repository::directory::{Repository, RepositoryError, StoredBackup};
+use repository::directory::{Repository, RepositoryError, StoredBackup, disk_usage};
 use std::io;
 use std::path::Path;
 

@@ -1,22 +1,20 @@
 //! Runs the stages of a backup: free space, take the snapshot, verify it, publish it and prune.
 
-use super::error::{BackupRunError, Result};
-use super::events::{BackupRunEvent, detect_new_incarnation, prune_events};
-use super::resource_sizes::ResourceCounter;
-use super::settings::BackupRunSettings;
-use super::snapshot_source::SnapshotProvider;
-use super::snapshot_source::db_file::{FileSource, MIN_DB_BYTES};
-use super::snapshot_source::defrag_detector::DefragmentationDetector;
-use super::snapshot_source::stream::StreamSource;
+use crate::error::{BackupRunError, Result, check_not_stopped};
+use crate::events::{BackupRunEvent, detect_new_incarnation, prune_events};
 use crate::finalize_backup::{
     StagingPaths, StepTimings, VerifiedSnapshot, write_backup_metadata, write_hashes_and_archive,
 };
 use crate::metadata_queries::MetadataQueries;
 use crate::reclaim_space::{SpaceGuard, SpaceReclaimer, incremental_needed_bytes, needed_bytes};
 use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
-use crate::verify::{
-    DailyHashCheck, SnapshotCheckOutcome, evict_from_page_cache, read_back_and_check,
-};
+use crate::resource_sizes::ResourceCounter;
+use crate::settings::BackupRunSettings;
+use crate::snapshot_source::SnapshotProvider;
+use crate::snapshot_source::db_file::{FileSource, MIN_DB_BYTES};
+use crate::snapshot_source::defrag_detector::DefragmentationDetector;
+use crate::snapshot_source::stream::StreamSource;
+use crate::verify::{DailyHashCheck, evict_from_page_cache, read_back_and_check};
 use disk::DiskWatchdog;
 use disk::progress::{RateLimitingMonitor, SharedMonitor};
 use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
@@ -67,6 +65,23 @@ struct RunContext {
     started_at: Timestamp,
     warnings: Vec<String>,
     took: StepTimings,
+}
+
+impl RunContext {
+    fn file_source(&self, settings: &BackupRunSettings) -> Result<FileSource<'_>> {
+        let data_dir = settings.data_dir.as_ref();
+        let data_dir = data_dir.ok_or_else(|| BackupRunError::UnusableFile {
+            db: DB_FILE.into(),
+            problem: "the member's data directory is unknown; specify it with --data-dir".into(),
+        })?;
+        Ok(FileSource {
+            db: data_dir.join(DB_FILE),
+            member: &self.member,
+            member_id: self.status.member_id,
+            db_bytes: self.status.db_bytes,
+            defragmentation: &self.defragmentation,
+        })
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -158,12 +173,10 @@ impl BackupRunner {
             .add_to_metadata(&mut record, &self.disk, logbook)
             .await;
         let this = self.clone();
-        let finishing =
-            self.disk
-                .run_with_progress("finalizing the backup", &self.monitor, move |monitor| {
-                    this.publish(staging, &files, record, &lock, keep, monitor)
-                });
-        let published = finishing.await??;
+        let publish = move |monitor: &SharedMonitor| {
+            this.publish(staging, &files, record, &lock, keep, monitor)
+        };
+        let published = self.watch_disk("finalizing the backup", publish).await?;
         match BackupRunError::for_flawed_backup(&published.path, &published.record) {
             Some(error) => Err(error),
             None => Ok(published),
@@ -199,17 +212,7 @@ impl BackupRunner {
             let reclaimer = SpaceReclaimer {
                 repository: &lock,
                 monitor,
-                on_removed: &|removal| {
-                    (this.on_event)(if removal.is_history {
-                        BackupRunEvent::HistoryRemovedForSpace(removal.clone())
-                    } else {
-                        BackupRunEvent::RemovedForSpace(removal.clone())
-                    });
-                },
-                on_truncated: &|since| {
-                    (this.on_event)(BackupRunEvent::ChangesRemovedForSpace(since))
-                },
-                on_error: &|problem| (this.on_event)(BackupRunEvent::RemovalFailed(problem)),
+                on_event: &*this.on_event,
                 now,
                 candidates: Default::default(),
             };
@@ -225,9 +228,17 @@ impl BackupRunner {
                 space,
             })
         };
-        self.disk
-            .run_with_progress("freeing space", &self.monitor, prepare)
-            .await?
+        self.watch_disk("freeing space", prepare).await
+    }
+
+    /// Runs a long disk operation that reports to the run's monitor.
+    async fn watch_disk<T: Send + 'static>(
+        &self,
+        operation: &'static str,
+        work: impl FnOnce(&SharedMonitor) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let running = self.disk.run_with_progress(operation, &self.monitor, work);
+        running.await?
     }
 
     /// Frees space, takes and verifies a snapshot, and writes everything but the metadata.
@@ -296,9 +307,7 @@ impl BackupRunner {
 
     /// Sleeps between two polls, unless the run has been stopped.
     async fn pause(&self) -> Result<()> {
-        if self.monitor.advance(0).is_break() {
-            return Err(BackupRunError::Stopped);
-        }
+        check_not_stopped(&*self.monitor)?;
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
@@ -323,17 +332,11 @@ impl BackupRunner {
         let (settings, paths) = (settings.clone(), files.clone());
         let (space, now) = (run_dir.space.clone(), self.now);
         drop(context);
-        let written = self
-            .disk
-            .run_with_progress(
-                "writing the remaining backup files",
-                &self.monitor,
-                move |monitor| {
-                    write_hashes_and_archive(&settings, &paths, &space, verified, now, monitor)
-                },
-            )
-            .await;
-        match written.unwrap_or_else(|hang| Err(hang.into())) {
+        let write = move |monitor: &SharedMonitor| {
+            write_hashes_and_archive(&settings, &paths, &space, verified, now, monitor)
+        };
+        let writing = self.watch_disk("writing the remaining backup files", write);
+        match writing.await {
             Ok(record) => Ok((run_dir.staging, files, record)),
             Err(error) => {
                 self.discard(run_dir.staging).await;
@@ -365,15 +368,24 @@ impl BackupRunner {
         attempt: &SnapshotAttempt<'_>,
     ) -> Result<VerifiedSnapshot> {
         const REQUESTED: &str = "set by --source or by the annotation";
-        let reason = match attempt.settings.source {
+        let (settings, context) = (attempt.settings, attempt.context);
+        let reason = match settings.source {
             None => "the default",
-            Some(SnapshotSource::File) if attempt.context.status.db_bytes < MIN_DB_BYTES => {
+            Some(SnapshotSource::File) if context.status.db_bytes < MIN_DB_BYTES => {
                 "the database is too small to be read from its file"
             }
-            Some(SnapshotSource::File) => return self.snapshot_from_file(attempt, REQUESTED).await,
+            Some(SnapshotSource::File) => {
+                let source = context.file_source(settings)?;
+                return self.take_and_verify(attempt, &source, REQUESTED).await;
+            }
             Some(_) => REQUESTED,
         };
-        self.snapshot_from_stream(attempt, reason.into()).await
+        let source = StreamSource {
+            member: &context.member,
+            expected_bytes: context.status.db_bytes,
+            defragmentation: &context.defragmentation,
+        };
+        self.take_and_verify(attempt, &source, reason).await
     }
 
     /// Finds the backup with which the new one can share pages.
@@ -405,19 +417,6 @@ impl BackupRunner {
         Ok(base.map(Arc::new))
     }
 
-    async fn snapshot_from_stream(
-        &self,
-        attempt: &SnapshotAttempt<'_>,
-        reason: String,
-    ) -> Result<VerifiedSnapshot> {
-        let source = StreamSource {
-            member: &attempt.context.member,
-            expected_bytes: attempt.context.status.db_bytes,
-            defragmentation: &attempt.context.defragmentation,
-        };
-        self.take_and_verify(attempt, &source, reason).await
-    }
-
     /// Waits until etcd is not defragmenting, since it would not respond or would block on the
     /// stream.
     async fn wait_for_defragmentation(
@@ -434,31 +433,11 @@ impl BackupRunner {
         Ok(())
     }
 
-    async fn snapshot_from_file(
-        &self,
-        attempt: &SnapshotAttempt<'_>,
-        reason: &str,
-    ) -> Result<VerifiedSnapshot> {
-        let data_dir = attempt.settings.data_dir.as_ref();
-        let data_dir = data_dir.ok_or_else(|| BackupRunError::UnusableFile {
-            db: DB_FILE.into(),
-            problem: "the member's data directory is unknown; specify it with --data-dir".into(),
-        })?;
-        let source = FileSource {
-            db: data_dir.join(DB_FILE),
-            member: &attempt.context.member,
-            member_id: attempt.context.status.member_id,
-            db_bytes: attempt.context.status.db_bytes,
-            defragmentation: &attempt.context.defragmentation,
-        };
-        self.take_and_verify(attempt, &source, reason.into()).await
-    }
-
     async fn take_and_verify<S: SnapshotProvider>(
         &self,
         attempt: &SnapshotAttempt<'_>,
         source: &S,
-        source_reason: String,
+        source_reason: &str,
     ) -> Result<VerifiedSnapshot> {
         let SnapshotAttempt {
             settings,
@@ -479,9 +458,8 @@ impl BackupRunner {
         if let Some(problem) = &captured.written.clone_error {
             (self.on_event)(BackupRunEvent::ReflinkUnused(problem.clone()));
         }
-        let shared = captured.written.shared.as_ref();
-        if let Some((shared, problem)) =
-            shared.and_then(|shared_pages| Some((shared_pages, shared_pages.damage.clone()?)))
+        if let Some(shared) = &captured.written.shared
+            && let Some(problem) = shared.damage.clone()
         {
             let name = shared.base_name.clone();
             (self.on_event)(BackupRunEvent::DamagedBase { name, problem });
@@ -491,22 +469,15 @@ impl BackupRunner {
             self.monitor.clone(),
             settings.max_bytes_per_s,
         ));
-        let (path, written, data_bytes) = (
-            files.snapshot.clone(),
-            captured.written.clone(),
-            captured.data_bytes,
-        );
+        let (path, written) = (files.snapshot.clone(), captured.written.clone());
+        let data_bytes = captured.data_bytes;
         let check = move |monitor: &SharedMonitor| {
             read_back_and_check(&path, data_bytes, &written, monitor)
         };
-        let SnapshotCheckOutcome {
-            read_back,
-            summary,
-            incomplete,
-            not_restorable,
-        } = disk
-            .run_with_progress("reading back the snapshot", &throttled, check)
-            .await??;
+        let checking = disk.run_with_progress("reading back the snapshot", &throttled, check);
+        let checked = checking.await??;
+        let summary = &checked.summary;
+        let is_complete = checked.incomplete.is_none() && checked.not_restorable.is_none();
         if let Some(agreed) = context.agreed
             && summary.current_revision < agreed
         {
@@ -525,13 +496,13 @@ impl BackupRunner {
             peers: &context.peers,
             snapshot: &files.snapshot,
             data_bytes,
-            summary: &summary,
-            is_complete: incomplete.is_none() && not_restorable.is_none(),
+            summary,
+            is_complete,
             now: context.started_at,
             monitor: &throttled,
         };
         let compared = comparison.run().await?;
-        if incomplete.is_none() {
+        if checked.incomplete.is_none() {
             let counter = ResourceCounter {
                 logbook: Logbook::for_repository(&self.repository),
                 snapshot: files.snapshot.clone(),
@@ -544,14 +515,11 @@ impl BackupRunner {
             }
         }
         let snapshot = files.snapshot.clone();
-        disk.run("finishing verification", move || {
-            evict_from_page_cache(&snapshot)
-        })
-        .await?;
+        let evict = move || evict_from_page_cache(&snapshot);
+        disk.run("finishing verification", evict).await?;
         warnings.extend(compared.warning);
-        let mut verified = captured.verified.clone();
-        verified.push(Level::Structure);
-        if incomplete.is_none() && not_restorable.is_none() {
+        let mut verified = vec![Level::Trailer, Level::Structure];
+        if is_complete {
             verified.push(Level::Content);
         }
         if compared.is_equal {
@@ -561,17 +529,14 @@ impl BackupRunner {
         Ok(VerifiedSnapshot {
             sequence,
             source: S::KIND,
-            source_reason,
+            source_reason: source_reason.into(),
             status: context.status.clone(),
             peers: context.peers.clone(),
             linearized: context.agreed.is_some(),
             started_at: context.started_at,
             captured,
-            summary,
-            read_back,
+            checked,
             verified,
-            incomplete,
-            not_restorable,
             compared_at: compared.at,
             warnings,
             took,

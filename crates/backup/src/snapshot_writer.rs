@@ -8,14 +8,12 @@
 //! A hole is punched before a changed page is written. On XFS, 60 backups with 23 MiB of changes
 //! took 30 MiB this way, and 730 MiB without holes.
 
-use super::error::{Result, write_error};
+use crate::error::{Result, write_error};
 use crate::reclaim_space::{SPACE_CHECK_BYTES, SpaceGuard, hashes_and_archive_bytes};
 use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
-use disk::durable_file;
-use disk::durable_file::SYNC_INTERVAL_BYTES;
+use disk::durable_file::{self, SYNC_INTERVAL_BYTES};
 use etcd_file::ReadAt;
-use repository::directory::block_hashes;
-use repository::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
+use repository::directory::block_hashes::{self, BLOCK_BYTES, BlockHashes};
 use rustix::fs::Advice;
 use std::fs::File;
 use std::ops::Range;

@@ -7,29 +7,27 @@
 //! and the key and record counts in the metadata need every record. Per GiB, the checks take 0.4 s
 //! of CPU time and the SHA-256 trailer takes 0.9 s.
 
-use super::error::{BackupRunError, Result, write_error};
-use super::read_back;
-use super::snapshot_writer::WrittenSnapshot;
+use crate::error::{BackupRunError, Result, write_error};
 use crate::persistent_state::PersistentRunState;
-use disk::DiskWatchdog;
+use crate::read_back;
+use crate::snapshot_writer::WrittenSnapshot;
 use disk::progress::SharedMonitor;
-use disk::scratch_file;
+use disk::{DiskWatchdog, scratch_file};
 use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
 use etcd_file::check::{DatabaseFileKind, check_and_capture};
 use etcd_file::finding::Severity;
 use etcd_file::mvcc::{CapturedKeyValues, ContentSummary};
-use etcd_file::{FileAccessError, LengthLimitedFile, ScratchStorage};
+use etcd_file::{FileAccessError, LengthLimitedFile};
 use jiff::Timestamp;
 use kubernetes_objects::cluster_namespace_keys;
 use policy::metadata::ReadBack;
 use repository::directory::{LockedRepository, Repository};
-use repository::verify::hashkv_comparison;
-use repository::verify::hashkv_comparison::HashKvComparison;
+use repository::verify::hashkv_comparison::{self, HashKvComparison, fetch_member_hash};
 use restore::RestoreRefusal;
 use restore::rewrite_database::read_database_info;
 use rustix::fs::Advice;
+use std::fmt::Display;
 use std::fs::File;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -40,7 +38,7 @@ const COMPARE_EVERY_HOURS: i64 = 24;
 pub(crate) struct SnapshotCheckOutcome {
     pub(crate) read_back: ReadBack,
     pub(crate) summary: ContentSummary,
-    /// A description of the missing records, if any.
+    /// A description of the missing records. If set, the snapshot does not count as verified.
     pub(crate) incomplete: Option<String>,
     /// Why a restore would refuse the snapshot.
     pub(crate) not_restorable: Option<String>,
@@ -90,23 +88,18 @@ fn check_content(
         &data,
         DatabaseFileKind::Snapshot,
         CapturedKeyValues::for_keys(cluster_namespace_keys()),
-        &scratch_beside(path),
+        // The run's own directory is writable.
+        &|| scratch_file::create_with_fallback_dir(path.parent().unwrap_or(path)),
         &mut |bytes| monitor.advance(bytes),
     )
     .map_err(|failure| match failure {
         FileAccessError::Cancelled => BackupRunError::Stopped,
         failure => BackupRunError::Check(failure),
     })?;
-    if checked
-        .logical_bytes
-        .is_some_and(|bytes| bytes != data_bytes)
-    {
+    if let Some(bytes) = checked.logical_bytes.filter(|bytes| *bytes != data_bytes) {
         return Err(BackupRunError::Truncated {
             received_bytes: data_bytes,
-            problem: format!(
-                "expected {} bytes according to the database's meta page",
-                checked.logical_bytes.unwrap_or_default()
-            ),
+            problem: format!("expected {bytes} bytes according to the database's meta page"),
         });
     }
     let errors = checked.structure.errors() + checked.content.errors();
@@ -125,12 +118,6 @@ fn check_content(
             first: first.map(ToString::to_string).unwrap_or_default(),
         }),
     }
-}
-
-/// Creates temporary files in the run's own directory, which is writable.
-fn scratch_beside(path: &Path) -> impl Fn() -> io::Result<Box<dyn ScratchStorage>> {
-    let dir = path.parent().unwrap_or(path);
-    move || scratch_file::create_with_fallback_dir(dir)
 }
 
 fn open(path: &Path) -> Result<File> {
@@ -158,10 +145,7 @@ fn last_compared(
     now: Timestamp,
 ) -> Result<Option<Timestamp>> {
     let key = member_key(status);
-    let saved = PersistentRunState::load(repository)
-        .compared
-        .get(&key)
-        .copied();
+    let saved = PersistentRunState::load(repository).compared.remove(&key);
     let recorded = repository
         .entries()?
         .iter()
@@ -210,19 +194,29 @@ pub(crate) struct HashCheckOutcome {
     pub(crate) warning: Option<String>,
 }
 
+impl HashCheckOutcome {
+    fn skipped(at: Option<Timestamp>, reason: impl Display) -> Self {
+        let warning = format!("skipped the hash comparison with the member: {reason}");
+        HashCheckOutcome {
+            at,
+            is_equal: false,
+            warning: Some(warning),
+        }
+    }
+}
+
 impl DailyHashCheck<'_> {
     /// Compares HashKV with the member's, if that is due.
     pub(crate) async fn run(&self) -> Result<HashCheckOutcome> {
         let (repository, status, now) = (self.repository.clone(), self.status.clone(), self.now);
         let read = move || last_compared(&repository, &status, now);
         let last = self.disk.run("reading .notes.json", read).await??;
-        let not_compared = |at, warning| HashCheckOutcome {
-            at,
-            is_equal: false,
-            warning,
-        };
         if !self.is_complete || !is_comparison_due(last, self.status, self.peers, now) {
-            return Ok(not_compared(last, None));
+            return Ok(HashCheckOutcome {
+                at: last,
+                is_equal: false,
+                warning: None,
+            });
         }
         // Save first, so that the member is asked at most once a day even if the run fails.
         let (repository, key) = (self.repository.clone(), member_key(self.status));
@@ -233,36 +227,21 @@ impl DailyHashCheck<'_> {
         };
         if let Err(error) = self.disk.run("writing .notes.json", save).await? {
             // Without the saved time, every run would ask the member again.
-            return Ok(not_compared(
-                last,
-                Some(format!(
-                    "skipped the hash comparison with the member: {error}"
-                )),
-            ));
+            return Ok(HashCheckOutcome::skipped(last, error));
         }
         // Keep the backup even if the member cannot compute its hash.
-        let member_hash =
-            match hashkv_comparison::fetch_member_hash(self.member, self.summary).await {
-                Ok(member_hash) => member_hash,
-                Err(reason) => {
-                    let warning = format!("skipped the hash comparison with the member: {reason}");
-                    return Ok(not_compared(Some(now), Some(warning)));
-                }
-            };
+        let member_hash = match fetch_member_hash(self.member, self.summary).await {
+            Ok(member_hash) => member_hash,
+            Err(reason) => return Ok(HashCheckOutcome::skipped(Some(now), reason)),
+        };
         self.monitor.step("member", self.data_bytes);
-        let (path, summary, data_bytes) = (
-            self.snapshot.to_path_buf(),
-            self.summary.clone(),
-            self.data_bytes,
-        );
-        let expected = member_hash.hash;
+        let (path, summary) = (self.snapshot.to_path_buf(), self.summary.clone());
+        let (data_bytes, expected) = (self.data_bytes, member_hash.hash);
         let compute = move |monitor: &SharedMonitor| {
             let file = open(&path)?;
             let data = LengthLimitedFile::new(&file, data_bytes);
-            let compared =
-                hashkv_comparison::compare(&data, &summary, &member_hash, &mut |bytes| {
-                    monitor.advance(bytes)
-                });
+            let progress = &mut |bytes| monitor.advance(bytes);
+            let compared = hashkv_comparison::compare(&data, &summary, &member_hash, progress);
             Ok::<_, BackupRunError>(compared)
         };
         let compared = self
@@ -281,8 +260,7 @@ impl DailyHashCheck<'_> {
                 revision: self.summary.current_revision,
             }),
             HashKvComparison::Impossible(reason) => {
-                let warning = format!("skipped the hash comparison with the member: {reason}");
-                Ok(not_compared(Some(now), Some(warning)))
+                Ok(HashCheckOutcome::skipped(Some(now), reason))
             }
         }
     }

@@ -101,11 +101,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 /// Durably creates a directory and its missing ancestors, accessible only to the owner. On error,
 /// some of them may exist.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
-    if let Some(parent) = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        && !parent.exists()
-    {
+    if let Some(parent) = missing_parent(path) {
         create_dir_all(parent)?;
     }
     match create_dir(path) {
@@ -117,10 +113,7 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
 /// Creates the missing ancestors of `path` with mode 0755, regardless of the umask: `path` has its
 /// own permissions and may belong to another user. On error, some of them may exist.
 pub fn create_parents(path: &Path) -> io::Result<()> {
-    let Some(parent) = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty() && !parent.exists())
-    else {
+    let Some(parent) = missing_parent(path) else {
         return Ok(());
     };
     create_parents(parent)?;
@@ -128,6 +121,11 @@ pub fn create_parents(path: &Path) -> io::Result<()> {
     fault_point()?;
     std::fs::set_permissions(parent, Permissions::from_mode(0o755))?;
     sync(&File::open(parent)?)
+}
+
+fn missing_parent(path: &Path) -> Option<&Path> {
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty() && !parent.exists())
 }
 
 /// Creates a file with these bytes and syncs it.
@@ -244,12 +242,7 @@ pub fn set_len(file: &File, bytes: u64) -> io::Result<()> {
 
 /// Changes the owner and group of `path` recursively.
 pub fn set_owner_recursive(path: &Path, user: u32, group: u32) -> io::Result<()> {
-    if path.symlink_metadata()?.is_dir() {
-        for entry in std::fs::read_dir(path)? {
-            set_owner_recursive(&entry?.path(), user, group)?;
-        }
-    }
-    set_owner(path, user, group)
+    for_each_bottom_up(path, &|path| set_owner(path, user, group))
 }
 
 /// Applies the SELinux label of `reference`, if it has one, to `path` recursively.
@@ -263,18 +256,20 @@ pub fn copy_selinux_label(reference: &Path, path: &Path) -> io::Result<()> {
         Err(error) => return Err(error.into()),
     };
     let label = label.get(..length).unwrap_or_default();
-    set_label(path, NAME, label)
+    for_each_bottom_up(path, &|path| {
+        fault_point()?;
+        rustix::fs::lsetxattr(path, NAME, label, XattrFlags::empty())?;
+        sync(&File::open(path)?)
+    })
 }
 
-fn set_label(path: &Path, name: &str, label: &[u8]) -> io::Result<()> {
+fn for_each_bottom_up(path: &Path, visit: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            set_label(&entry?.path(), name, label)?;
+            for_each_bottom_up(&entry?.path(), visit)?;
         }
     }
-    fault_point()?;
-    rustix::fs::lsetxattr(path, name, label, XattrFlags::empty())?;
-    sync(&File::open(path)?)
+    visit(path)
 }
 
 /// Changes the owner and group of a file or directory, and syncs it.
@@ -298,6 +293,13 @@ pub fn sync_data(file: &File) -> io::Result<()> {
 pub fn remove_file(path: &Path) -> io::Result<()> {
     fault_point()?;
     std::fs::remove_file(path)
+}
+
+pub fn remove_file_if_exists(path: &Path) -> io::Result<()> {
+    match remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Replaces a file's content atomically. On error the old content remains, unless only the final
@@ -327,10 +329,7 @@ fn replace_with(
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     let new = Path::new(&name);
-    match remove_file(new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_file_if_exists(new)?;
     write(new, bytes)?;
     prepare(new)?;
     rename(new, path)?;

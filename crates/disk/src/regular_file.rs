@@ -19,6 +19,16 @@ pub enum FileOpenError {
     Unusable { path: PathBuf, problem: String },
 }
 
+impl FileOpenError {
+    /// Converts the error, preserving the error code if the system call failed.
+    pub fn into_io_error(self) -> io::Error {
+        match self {
+            FileOpenError::Open { source, .. } => source,
+            error => io::Error::other(error),
+        }
+    }
+}
+
 /// A regular file, open for reading.
 pub struct RegularFile {
     file: File,
@@ -27,10 +37,7 @@ pub struct RegularFile {
 
 /// Reads a whole file. Fails if it is larger than `max_bytes`.
 pub fn read_small(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-    let file = RegularFile::open(path).map_err(|error| match error {
-        FileOpenError::Open { source, .. } => source,
-        error => io::Error::other(error),
-    })?;
+    let file = RegularFile::open(path).map_err(FileOpenError::into_io_error)?;
     let size_bytes = file.size_bytes();
     if size_bytes > max_bytes {
         return Err(io::Error::other(format!(
@@ -50,13 +57,8 @@ pub fn decode_text(bytes: Vec<u8>) -> String {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
         Some([0xfe, 0xff]) => u16::from_be_bytes,
         _ => {
-            return String::from_utf8(bytes).unwrap_or_else(|error| {
-                error
-                    .as_bytes()
-                    .iter()
-                    .map(|byte| char::from(*byte))
-                    .collect()
-            });
+            return String::from_utf8(bytes)
+                .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect());
         }
     };
     let (units, _) = bytes.as_chunks::<2>();

@@ -58,10 +58,10 @@ pub struct WatchedDiskTask<T> {
     finished: Arc<AtomicBool>,
 }
 
-/// Marks an operation as finished on drop, even after a panic.
-struct FinishGuard(Arc<AtomicBool>);
+/// Sets a flag on drop, even after a panic.
+struct SetOnDrop(Arc<AtomicBool>);
 
-impl Drop for FinishGuard {
+impl Drop for SetOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -71,16 +71,7 @@ impl Drop for FinishGuard {
 struct HeartbeatMonitor {
     monitor: SharedMonitor,
     beats: AtomicU64,
-    abandoned: AtomicBool,
-}
-
-/// Cancels the operation on drop.
-struct AbandonGuard(Arc<HeartbeatMonitor>);
-
-impl Drop for AbandonGuard {
-    fn drop(&mut self) {
-        self.0.abandoned.store(true, Ordering::Relaxed);
-    }
+    abandoned: Arc<AtomicBool>,
 }
 
 impl ProgressMonitor for HeartbeatMonitor {
@@ -119,11 +110,11 @@ impl DiskWatchdog {
         let heartbeat = Arc::new(HeartbeatMonitor {
             monitor: monitor.clone(),
             beats: AtomicU64::new(0),
-            abandoned: AtomicBool::new(false),
+            abandoned: Arc::default(),
         });
         let shared: SharedMonitor = heartbeat.clone();
         // This also cancels the operation if the future is dropped.
-        let _guard = AbandonGuard(heartbeat.clone());
+        let _guard = SetOnDrop(heartbeat.abandoned.clone());
         let mut running = self.start(operation, move || work(&shared))?;
         let mut last = (0, Instant::now());
         loop {
@@ -157,7 +148,7 @@ impl DiskWatchdog {
             *stuck = None;
         }
         let finished = Arc::new(AtomicBool::new(false));
-        let guard = FinishGuard(finished.clone());
+        let guard = SetOnDrop(finished.clone());
         let task = tokio::task::spawn_blocking(move || {
             let _guard = guard;
             work()
@@ -213,11 +204,8 @@ pub fn run_without_runtime<T: Send + 'static>(
 }
 
 fn unwrap_or_resume_panic<T>(joined: Result<T, tokio::task::JoinError>) -> T {
-    match joined {
-        Ok(value) => value,
-        // The task is never canceled, so this is a panic. Propagate it to the caller.
-        Err(error) => resume_unwind(error.into_panic()),
-    }
+    // The task is never canceled, so an error is a panic. Propagate it to the caller.
+    joined.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
 #[cfg(test)]

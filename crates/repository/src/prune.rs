@@ -9,9 +9,8 @@ use crate::directory::{
 };
 use disk::progress::{NoopMonitor, ProgressMonitor};
 use policy::metadata::BackupMetadata;
-use policy::retention::rules;
 use policy::retention::rules::{
-    BackupRemoval, ForgetClusterError, RetentionLimit, select_to_forget,
+    self, BackupRemoval, ForgetClusterError, RetentionLimit, select_to_forget,
 };
 use policy::retention::tiers::{RetentionConfig, RetentionDecision, TieredBackupCost, apply_tiers};
 
@@ -62,28 +61,19 @@ impl ManualPruneRequest<'_> {
         dry_run: bool,
     ) -> Result<ManualPruneOutcome, PruneError> {
         let mut problems = Vec::new();
-        let planned = || match self {
-            ManualPruneRequest::Forget(name) => {
-                plan_forget(repository, name)?.map_err(|reason| PruneError::NotForgotten {
-                    name: name.into(),
-                    reason,
-                })
-            }
-            ManualPruneRequest::Policy(policy) => Ok(planned_removals(repository, policy, None)?),
-        };
         let removals: Vec<BackupRemoval> = if dry_run {
-            planned()?
+            self.planned_removals(repository)?
         } else {
             let locked = repository.lock()?;
             let swept = locked.sweep()?;
             let pruned = match self {
-                ManualPruneRequest::Forget(_) => remove_all(&locked, planned()?, &|| ()),
-                ManualPruneRequest::Policy(policy) => prune(
-                    &locked,
-                    RetentionConfig::without_tiers(policy),
-                    None,
-                    &NoopMonitor,
-                )?,
+                ManualPruneRequest::Forget(_) => {
+                    remove_all(&locked, self.planned_removals(repository)?, &|| ())
+                }
+                ManualPruneRequest::Policy(policy) => {
+                    let keep = RetentionConfig::without_tiers(policy);
+                    prune(&locked, keep, None, &NoopMonitor)?
+                }
             };
             let stuck = swept
                 .stuck
@@ -104,6 +94,22 @@ impl ManualPruneRequest<'_> {
             kept,
             problems,
         })
+    }
+
+    fn planned_removals(self, repository: &Repository) -> Result<Vec<BackupRemoval>, PruneError> {
+        match self {
+            ManualPruneRequest::Forget(name) => {
+                let candidates = repository.candidates_local_newest(&repository.entries()?, &|| ());
+                select_to_forget(&candidates, name).map_err(|reason| PruneError::NotForgotten {
+                    name: name.into(),
+                    reason,
+                })
+            }
+            ManualPruneRequest::Policy(policy) => {
+                let keep = RetentionConfig::without_tiers(policy);
+                Ok(plan(repository, keep, None, &|| ())?.removals)
+            }
+        }
     }
 }
 
@@ -151,14 +157,11 @@ fn plan(
     let mut decision = plan_among(repository, &local, keep, origin, progress)?;
     if !imported.is_empty() {
         let is_imported = |name: &String| imported.iter().any(|entry| entry.name == *name);
-        let RetentionDecision { removals, promoted } =
-            plan_among(repository, &all, keep, origin, progress)?;
-        decision
-            .removals
-            .extend(removals.into_iter().filter(|one| is_imported(&one.name)));
-        decision
-            .promoted
-            .extend(promoted.into_iter().filter(is_imported));
+        let mut with_imported = plan_among(repository, &all, keep, origin, progress)?;
+        with_imported.removals.retain(|one| is_imported(&one.name));
+        with_imported.promoted.retain(is_imported);
+        decision.removals.extend(with_imported.removals);
+        decision.promoted.extend(with_imported.promoted);
     }
     Ok(decision)
 }
@@ -226,18 +229,8 @@ pub fn prune_flawed(
     Ok(remove_all(repository, removals.collect(), &|| ()))
 }
 
-/// Returns the backups to remove in order to forget the previous cluster that `name` belongs to.
-pub fn plan_forget(
-    repository: &Repository,
-    name: &str,
-) -> Result<Result<Vec<BackupRemoval>, ForgetClusterError>, RepositoryError> {
-    let candidates = repository.candidates_local_newest(&repository.entries()?, &|| ());
-    Ok(select_to_forget(&candidates, name))
-}
-
 /// Removes the given backups, continuing after failures.
-#[must_use]
-pub fn remove_all(
+fn remove_all(
     repository: &LockedRepository,
     removals: Vec<BackupRemoval>,
     progress: &dyn Fn(),
@@ -253,16 +246,6 @@ pub fn remove_all(
         }
     }
     pruned
-}
-
-/// Returns the backups that [`prune`] would remove if tiered retention were disabled.
-pub fn planned_removals(
-    repository: &Repository,
-    policy: RetentionLimit,
-    origin: Option<&str>,
-) -> Result<Vec<BackupRemoval>, RepositoryError> {
-    let keep = RetentionConfig::without_tiers(policy);
-    Ok(plan(repository, keep, origin, &|| ())?.removals)
 }
 
 /// Estimates the disk cost of tiered retention from the newest backups of `origin`. `entries` must

@@ -10,6 +10,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The contents of a backup directory.
+#[derive(Default)]
 pub struct RepositoryStatus {
     /// The entries of each etcd instance, newest first.
     pub entries: Vec<BackupListRow>,
@@ -19,16 +20,27 @@ pub struct RepositoryStatus {
 
 impl RepositoryStatus {
     pub fn read(repository: &Repository) -> Result<Self, RepositoryError> {
-        let (mut entries, mut used_bytes) = read_entries(repository, None)?;
+        let mut status = RepositoryStatus::default();
+        status.add(repository, None)?;
         for (etcd, repository) in repository.additional_etcds()? {
-            let (rows, bytes) = read_entries(&repository, Some(&etcd))?;
-            entries.extend(rows);
-            used_bytes = used_bytes.saturating_add(bytes);
+            status.add(&repository, Some(etcd))?;
         }
-        Ok(RepositoryStatus {
-            entries,
-            used_bytes,
-        })
+        Ok(status)
+    }
+
+    fn add(
+        &mut self,
+        repository: &Repository,
+        etcd: Option<String>,
+    ) -> Result<(), RepositoryError> {
+        let entries = repository.entries()?;
+        let mut ours = entries.clone();
+        ours.retain(|entry| !matches!(entry.kind, RepositoryEntryKind::Foreign));
+        let usage = DiskUsage::measure(repository, &ours, &|| ());
+        self.used_bytes = self.used_bytes.saturating_add(usage.used_bytes());
+        let row = |entry| BackupListRow::new(entry, etcd.clone(), &usage);
+        self.entries.extend(entries.into_iter().map(row));
+        Ok(())
     }
 
     /// Returns the newest verified backup of each etcd instance, preferring local backups.
@@ -123,23 +135,4 @@ impl BackupListRow {
                 .unwrap_or_default(),
         }
     }
-}
-
-/// Returns a repository's entries and their total disk usage.
-fn read_entries(
-    repository: &Repository,
-    etcd: Option<&str>,
-) -> Result<(Vec<BackupListRow>, u64), RepositoryError> {
-    let entries = repository.entries()?;
-    let ours: Vec<_> = entries
-        .iter()
-        .filter(|entry| !matches!(entry.kind, RepositoryEntryKind::Foreign))
-        .cloned()
-        .collect();
-    let usage = DiskUsage::measure(repository, &ours, &|| ());
-    let used_bytes = usage.used_bytes();
-    let listed = entries
-        .into_iter()
-        .map(|entry| BackupListRow::new(entry, etcd.map(String::from), &usage));
-    Ok((listed.collect(), used_bytes))
 }

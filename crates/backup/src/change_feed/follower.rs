@@ -379,15 +379,9 @@ impl ChangeFeedFollower {
         }
         let empty = WatchBatch::new(self.batch.start());
         let batch = std::mem::replace(&mut self.batch, empty);
-        let ChangeFeedConnection {
-            log,
-            settings,
-            status,
-            now,
-            disk,
-            ..
-        } = &self.connection;
-        let (log, reserve_bytes, now) = (log.clone(), settings.reserve_bytes, now());
+        let connection = &self.connection;
+        let (log, status, disk) = (connection.log.clone(), &connection.status, &connection.disk);
+        let (reserve_bytes, now) = (connection.settings.reserve_bytes, (connection.now)());
         let (end, raft) = (self.end, (status.revision, stored_progress(status)));
         let append = move |monitor: &SharedMonitor| {
             lock_writer(&log, reserve_bytes, now, monitor.clone())?.append(batch, end, raft)

@@ -14,12 +14,12 @@
 //! A reflink of the live file would be worse. It makes etcd's writes copy-on-write: one 9 GiB
 //! backup took its file from 3 extents to 2,287. Cloning also blocks writes for 20 µs per extent.
 
-use super::super::error::BackupRunError;
-use super::super::snapshot_writer::SnapshotWriter;
 use super::defrag_detector::DefragmentationDetector;
 use super::{CapturedSnapshot, SnapshotProvider, stream_time_limit};
+use crate::error::BackupRunError;
 use crate::reclaim_space::SpaceGuard;
 use crate::reflink_base::BaseSnapshot;
+use crate::snapshot_writer::SnapshotWriter;
 use disk::DiskWatchdog;
 use disk::progress::{ProgressMonitor, SharedMonitor};
 use disk::regular_file::RegularFile;
@@ -28,7 +28,7 @@ use etcd_client::{MemberClient, SnapshotStream};
 use etcd_file::ReadAt;
 use etcd_file::bolt::BoltFile;
 use etcd_file::new_cluster::DatabaseInfo;
-use policy::metadata::{Level, SnapshotSource};
+use policy::metadata::SnapshotSource;
 use restore::rewrite_database::read_database_info;
 use ring::digest::{Context, SHA256};
 use std::io;
@@ -74,17 +74,18 @@ impl SnapshotProvider for FileSource<'_> {
     ) -> Result<CapturedSnapshot, BackupRunError> {
         let start = Instant::now();
         let (transaction, database) = self.begin(disk).await?;
-        let cancelable = CancelableMonitor::new(monitor);
+        let cancelable = Arc::new(CancelableMonitor {
+            monitor: monitor.clone(),
+            is_canceled: AtomicBool::new(false),
+        });
         let copy_monitor: SharedMonitor = cancelable.clone();
         let (db, path, space) = (self.db.clone(), path.to_path_buf(), space.clone());
         let db_bytes = self.db_bytes;
-        let mut copying =
-            pin!(
-                disk.run_with_progress("copying the database", &copy_monitor, move |monitor| {
-                    let writer = SnapshotWriter::create(&path, db_bytes, base, space)?;
-                    database.copy(&db, writer, start, &**monitor)
-                })
-            );
+        let copy = move |monitor: &SharedMonitor| {
+            let writer = SnapshotWriter::create(&path, db_bytes, base, space)?;
+            database.copy(&db, writer, start, &**monitor)
+        };
+        let mut copying = pin!(disk.run_with_progress("copying the database", &copy_monitor, copy));
         let captured = tokio::select! {
             captured = &mut copying => captured??,
             () = self.defragmentation.wait_for_start() => {
@@ -121,35 +122,29 @@ impl FileSource<'_> {
         Ok((transaction, database))
     }
 
-    fn unusable(&self, problem: String) -> BackupRunError {
-        unusable(&self.db, problem)
-    }
-
     /// Checks that the file is the member's current database. A pod can still see a directory that
     /// was moved after the pod started.
     async fn check(&self, info: &DatabaseInfo) -> Result<(), BackupRunError> {
-        let members = info
-            .membership
-            .as_ref()
-            .map(|membership| membership.members.as_slice());
-        let members = members.unwrap_or_default();
+        let membership = info.membership.as_ref();
+        let members = membership.map_or(&[][..], |membership| &membership.members);
         let id = self.member_id;
         // A newly started member has not written its member list yet.
         if !members.is_empty() && !members.iter().any(|member| member.id == id) {
-            return Err(self.unusable(format!(
+            let problem = format!(
                 "the file belongs to another cluster (member {id:x} is not in its member \
                  list); check --data-dir"
-            )));
+            );
+            return Err(unusable(&self.db, problem));
         }
         let revision = info.current_revision;
         let status = self.member.status().await?;
         let index = info.consistent_index.unwrap_or_default();
         if revision > status.revision || (status.applied_index > 0 && index > status.applied_index)
         {
-            return Err(self.unusable(
+            return Err(unusable(
+                &self.db,
                 "the file contains newer data than the running etcd member. It may belong to \
-                 another data directory or be left over from before a restore. Check --data-dir"
-                    .into(),
+                 another data directory or be left over from before a restore. Check --data-dir",
             ));
         }
         Ok(())
@@ -242,7 +237,7 @@ impl TransactionView {
         start: Instant,
         monitor: &dyn ProgressMonitor,
     ) -> Result<CapturedSnapshot, BackupRunError> {
-        let bolt = BoltFile::open(self).map_err(|error| unusable(db, error.to_string()))?;
+        let bolt = BoltFile::open(self).map_err(|error| unusable(db, error))?;
         let data_bytes = bolt.logical_bytes();
         monitor.step("file", data_bytes);
         let time_limit = stream_time_limit(data_bytes);
@@ -279,7 +274,6 @@ impl TransactionView {
             data_bytes,
             file_sha256: hex(digest.finish().as_ref()),
             written: Arc::new(written),
-            verified: vec![Level::Trailer],
         })
     }
 }
@@ -303,15 +297,6 @@ impl ReadAt for TransactionView {
 struct CancelableMonitor {
     monitor: SharedMonitor,
     is_canceled: AtomicBool,
-}
-
-impl CancelableMonitor {
-    fn new(monitor: &SharedMonitor) -> Arc<Self> {
-        Arc::new(CancelableMonitor {
-            monitor: monitor.clone(),
-            is_canceled: AtomicBool::new(false),
-        })
-    }
 }
 
 impl ProgressMonitor for CancelableMonitor {

@@ -1,19 +1,16 @@
 //! Defines the sources of a snapshot. All stages after the file is written are the same for each.
-//!
-//! `stream` uses etcd's snapshot API and `db_file` reads the database file. `defrag_detector` tells
-//! both when to abort.
 
 pub(crate) mod db_file;
 pub(crate) mod defrag_detector;
 pub(crate) mod stream;
 
-use super::error::Result;
-use super::reclaim_space::SpaceGuard;
-use super::snapshot_writer::WrittenSnapshot;
+use crate::error::Result;
+use crate::reclaim_space::SpaceGuard;
 use crate::reflink_base::BaseSnapshot;
+use crate::snapshot_writer::WrittenSnapshot;
 use disk::DiskWatchdog;
 use disk::progress::SharedMonitor;
-use policy::metadata::{Level, SnapshotSource};
+use policy::metadata::SnapshotSource;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +39,7 @@ fn stream_time_limit(db_bytes: u64) -> Duration {
     GRACE + Duration::from_secs(db_bytes / MIN_BYTES_PER_S)
 }
 
-/// A snapshot that a source has written to disk.
+/// A snapshot that a source has written to disk, with a valid trailer.
 pub(crate) struct CapturedSnapshot {
     /// The size of the database, excluding the trailer.
     pub(crate) data_bytes: u64,
@@ -50,5 +47,4 @@ pub(crate) struct CapturedSnapshot {
     pub(crate) file_sha256: String,
     /// Shared rather than cloned, because the block hashes can take megabytes.
     pub(crate) written: Arc<WrittenSnapshot>,
-    pub(crate) verified: Vec<Level>,
 }

@@ -9,18 +9,18 @@
 //! One thread hashes and writes, because more would compete with etcd for CPU. Pages are checked
 //! afterward: they do not arrive in tree order, so a streaming check would have to buffer most.
 
-use super::super::error::BackupRunError;
-use super::super::snapshot_writer::SnapshotWriter;
 use super::defrag_detector::DefragmentationDetector;
 use super::{CapturedSnapshot, SnapshotProvider, stream_time_limit};
+use crate::error::{BackupRunError, check_not_stopped};
 use crate::reclaim_space::SpaceGuard;
 use crate::reflink_base::BaseSnapshot;
+use crate::snapshot_writer::SnapshotWriter;
 use disk::progress::SharedMonitor;
 use disk::watchdog::HANG_TIMEOUT;
 use disk::{DiskHangError, DiskWatchdog};
 use etcd_client::{MemberClient, SnapshotStream};
 use etcd_file::snapshot_trailer::{SnapshotTrailer, TRAILER_BYTES};
-use policy::metadata::{Level, SnapshotSource};
+use policy::metadata::SnapshotSource;
 use ring::digest::{Context, SHA256};
 use std::path::Path;
 use std::pin::pin;
@@ -65,9 +65,7 @@ impl SnapshotProvider for StreamSource<'_> {
         // Create the file first: once the stream has started, it must be read to its end.
         let create = move || SnapshotWriter::create(&path, expected_bytes, base, space);
         let writer = disk.run(WRITING, create).await??;
-        if monitor.advance(0).is_break() {
-            return Err(BackupRunError::Stopped);
-        }
+        check_not_stopped(&**monitor)?;
         let writing = disk.start(WRITING, move || write(writer, batches))?;
         let received = tokio::select! {
             received = receive(self.member, sender, self.expected_bytes, monitor) => received,
@@ -235,7 +233,6 @@ fn write(
         data_bytes,
         file_sha256: hex(file_digest.finish().as_ref()),
         written: Arc::new(written),
-        verified: vec![Level::Trailer],
     })
 }
 

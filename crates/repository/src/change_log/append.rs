@@ -21,9 +21,9 @@ impl ChangeLogWriter {
     /// Opens the key index if it is exactly at `start`, because a watch cannot catch up a lagging
     /// one.
     fn key_index_at(&self, start: &IngestStart) -> Option<KeyIndex<'static>> {
-        self.open_key_index(|key_index| {
-            (key_index.incarnation(), key_index.up_to()) == (start.incarnation, start.after)
-        })
+        let key_index = self.log.key_index()?;
+        let position = (key_index.incarnation(), key_index.up_to());
+        (position == (start.incarnation, start.after)).then_some(key_index)
     }
 
     /// Returns where a watch can continue the log and the record that it must replay first, or

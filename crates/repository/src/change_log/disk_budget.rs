@@ -29,21 +29,15 @@ pub(super) struct DiskBudget {
     reserve_bytes: Option<u64>,
 }
 
-struct FreeSpace {
-    bytes: u64,
-    above_reserve_bytes: u64,
+fn measure_space(log: &ChangeLog) -> Result<FilesystemSpace, ChangeLogError> {
+    let space = FilesystemSpace::measure(log.dir()).map_err(io::Error::other);
+    space.map_err(ChangeLogError::io("check the free space in", log.dir()))
 }
 
-impl FreeSpace {
-    fn measure(log: &ChangeLog, reserve_bytes: Option<u64>) -> Result<Self, ChangeLogError> {
-        let space = FilesystemSpace::measure(log.dir()).map_err(io::Error::other);
-        let space = space.map_err(ChangeLogError::io("check the free space in", log.dir()))?;
-        let reserve_bytes = space.reserve_bytes(reserve_bytes);
-        Ok(FreeSpace {
-            bytes: space.free_bytes,
-            above_reserve_bytes: space.free_bytes.saturating_sub(reserve_bytes),
-        })
-    }
+fn spare_bytes(log: &ChangeLog, reserve_bytes: Option<u64>) -> Result<u64, ChangeLogError> {
+    let space = measure_space(log)?;
+    let reserve_bytes = space.reserve_bytes(reserve_bytes);
+    Ok(space.free_bytes.saturating_sub(reserve_bytes))
 }
 
 impl DiskBudget {
@@ -52,17 +46,14 @@ impl DiskBudget {
         reserve_bytes: Option<u64>,
         at: Timestamp,
     ) -> Result<Self, ChangeLogError> {
-        let own_bytes: u64 = log
-            .list_all_segments()?
-            .iter()
-            .map(|segment| segment.bytes)
-            .sum();
-        let free = FreeSpace::measure(log, reserve_bytes)?;
+        let segments = log.list_all_segments()?;
+        let own_bytes = segments.iter().map(|segment| segment.bytes).sum();
+        let spare_bytes = spare_bytes(log, reserve_bytes)?;
         let stored = read_small(&log.dir().join(LIMITS_FILE), MAX_LIMITS_BYTES).ok();
         let stored = stored.and_then(|json| serde_json::from_slice(&json).ok());
         Ok(DiskBudget {
             limits: stored.unwrap_or_else(|| RollingDiskBudget::new(own_bytes)),
-            current_bytes: budget_for_free_space(free.above_reserve_bytes, own_bytes),
+            current_bytes: budget_for_free_space(spare_bytes, own_bytes),
             at,
             reserve_bytes,
         })
@@ -75,12 +66,12 @@ impl DiskBudget {
 
     /// Returns how much a merge may write before its inputs are removed.
     pub(super) fn for_merge_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
-        Ok(FreeSpace::measure(log, self.reserve_bytes)?.above_reserve_bytes)
+        spare_bytes(log, self.reserve_bytes)
     }
 
     /// Returns how much the key index may use. Its size depends on the number of keys.
     pub(super) fn for_key_index_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
-        Ok(FreeSpace::measure(log, self.reserve_bytes)?.bytes / FREE_SPACE_DIVISOR)
+        Ok(measure_space(log)?.free_bytes / FREE_SPACE_DIVISOR)
     }
 
     /// Returns how much new segments may use.

@@ -4,9 +4,7 @@ use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
 use super::writer::{ChangeLogWriter, WriteAllowance};
 use crate::change_log::quarantine::StuckSegments;
-use change_log::compaction::{
-    SegmentFileInfo, SegmentMergePlan, count_expired, next_merge, split_off_replaced,
-};
+use change_log::compaction::{SegmentFileInfo, count_expired, next_merge, split_off_replaced};
 use change_log::{MergeError, MultiSegmentError, merge};
 use jiff::SignedDuration;
 use std::io;
@@ -57,14 +55,10 @@ impl ChangeLogWriter {
             self.log
                 .report(ChangeLogEvent::Truncated { since, max_bytes });
         }
-        let Some(SegmentMergePlan {
-            segments,
-            is_thinning,
-        }) = next_merge(kept, max_bytes / MERGED_SIZE_DIVISOR)
-        else {
+        let Some(plan) = next_merge(kept, max_bytes / MERGED_SIZE_DIVISOR) else {
             return Ok(false);
         };
-        let merged = kept.get(segments).unwrap_or_default();
+        let merged = kept.get(plan.segments).unwrap_or_default();
         let merged_bytes: u64 = merged.iter().map(|segment| segment.bytes).sum();
         let spare_bytes = self.budget.for_merge_bytes(&self.log)?;
         if merged_bytes > spare_bytes {
@@ -72,7 +66,7 @@ impl ChangeLogWriter {
             return Ok(false);
         }
         if let Err(MultiSegmentError { index, error }) =
-            self.merge(merged, is_thinning, spare_bytes, stuck)?
+            self.merge(merged, plan.is_thinning, spare_bytes, stuck)?
             && let Some(segment) = merged.get(index)
             && let Err(problem) = self.quarantine(&segment.name, error)
         {
@@ -82,12 +76,10 @@ impl ChangeLogWriter {
     }
 
     fn remove_segments(&self, segments: &[SegmentFileInfo], stuck: &mut StuckSegments) {
-        let skipped = stuck.names.clone();
-        for segment in segments
-            .iter()
-            .filter(|segment| !skipped.contains(&segment.name))
-        {
-            if let Err(problem) = self.remove(&self.path(&segment.name.to_string())) {
+        for segment in segments {
+            if !stuck.names.contains(&segment.name)
+                && let Err(problem) = self.remove(&self.path(&segment.name.to_string()))
+            {
                 stuck.add(segment.name, problem);
             }
         }
@@ -132,11 +124,8 @@ impl ChangeLogWriter {
         };
         if let Some(name) = head.name() {
             self.persist(&path, &name.to_string()).map_err(failed())?;
-            let replaced: Vec<_> = stored
-                .iter()
-                .filter(|input| input.name != name)
-                .copied()
-                .collect();
+            let mut replaced = stored.to_vec();
+            replaced.retain(|input| input.name != name);
             self.remove_segments(&replaced, stuck);
         }
         Ok(Ok(()))

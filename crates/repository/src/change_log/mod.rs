@@ -1,12 +1,4 @@
 //! Stores a repository's change log on disk. A change log failure never fails a backup.
-//!
-//! - `segment_files`: lists segments; [`ChangeLog::history`] reads them.
-//! - `writer`, `append`: write segments from a snapshot or a watch.
-//! - `backup_ingest`: feeds backups into the log.
-//! - `maintenance`, `disk_budget`: merge, thin and remove segments within a size limit.
-//! - `quarantine`: quarantines unreadable segments.
-//! - `sync_request`: lets a command ask the server for the newest changes.
-//! - `events`: notifications for the user.
 
 pub mod append;
 mod backup_ingest;
@@ -23,6 +15,5 @@ pub use backup_ingest::{ingest_backup, run_maintenance, taken_at};
 pub use error::ChangeLogError;
 pub use events::ChangeLogEvent;
 pub use segment_files::{ChangeLog, ChangeLogCoverage};
-
 pub use sync_request::{ChangeLogSyncOutcome, ChangeLogSyncRequests, SYNC_TIMEOUT};
 pub use writer::{ChangeLogWriter, IngestSummary, SnapshotClusterAndTime, StagedSegments};

@@ -5,7 +5,6 @@
 
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
-use super::segment_files::segment_open_error;
 use super::writer::ChangeLogWriter;
 use change_log::{Segment, SegmentError, SegmentName};
 use disk::direct_read::UncachedFile;
@@ -173,21 +172,21 @@ impl ChangeLogWriter {
                 let renamed = durable_file::rename(path, &self.path(&segment));
                 renamed.map_err(ChangeLogError::io("rename", path))?;
                 self.log.report(ChangeLogEvent::Readable { segment });
-                Ok(())
             }
             Err(problem) if self.is_corruption(name, &problem) => {
                 self.remove(path)?;
                 let problem = problem.to_string();
                 self.log.report(ChangeLogEvent::Lost { segment, problem });
-                Ok(())
             }
-            Err(source) => Err(ChangeLogError::segment(name, source)),
+            Err(source) => return Err(ChangeLogError::segment(name, source)),
         }
+        Ok(())
     }
 
     /// Reads a whole segment, bypassing the page cache.
     fn read_all(&self, path: &Path, name: &SegmentName) -> Result<(), SegmentError> {
-        let file = UncachedFile::open(path).map_err(segment_open_error)?;
+        let file =
+            UncachedFile::open(path).map_err(|error| SegmentError::Read(error.into_io_error()))?;
         let segment = Segment::open(name, Box::new(file))?;
         let mut records = segment.records(b"")?;
         while let Some(record) = records.current() {

@@ -7,7 +7,7 @@ use crate::directory::{Repository, lock_file};
 use change_log::compaction::{SegmentFileInfo, split_off_replaced};
 use change_log::key_index::{KeyIndex, KeyIndexTable};
 use change_log::{IncarnationId, LogHistory, Segment, SegmentError, SegmentName};
-use disk::regular_file::{FileOpenError, RegularFile};
+use disk::regular_file::RegularFile;
 use jiff::Timestamp;
 use std::fs::File;
 use std::io;
@@ -37,13 +37,6 @@ pub struct ChangeLogCoverage {
     pub gaps: u64,
     /// The size of all segments, including those of earlier incarnations.
     pub bytes: u64,
-}
-
-pub(super) fn segment_open_error(error: FileOpenError) -> SegmentError {
-    SegmentError::Read(match error {
-        FileOpenError::Open { source, .. } => source,
-        error => io::Error::other(error),
-    })
 }
 
 impl ChangeLog {
@@ -143,7 +136,8 @@ impl ChangeLog {
 
     pub fn segment(&self, name: &SegmentName) -> Result<Segment<'static>, ChangeLogError> {
         let path = self.dir.join(name.to_string());
-        let opened = RegularFile::open(&path).map_err(segment_open_error);
+        let opened =
+            RegularFile::open(&path).map_err(|error| SegmentError::Read(error.into_io_error()));
         let segment = opened.and_then(|opened| Segment::open(name, Box::new(opened)));
         segment.map_err(|source| ChangeLogError::segment(name, source))
     }
@@ -155,10 +149,8 @@ impl ChangeLog {
     }
 
     pub fn find_incarnation(&self, number: u64) -> Result<Option<IncarnationId>, ChangeLogError> {
-        let mut incarnations = self
-            .list_segments()?
-            .into_iter()
-            .map(|segment| segment.name.incarnation);
+        let stored = self.list_segments()?;
+        let mut incarnations = stored.iter().map(|segment| segment.name.incarnation);
         Ok(incarnations.find(|incarnation| incarnation.number == number))
     }
 

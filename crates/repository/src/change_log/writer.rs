@@ -8,8 +8,7 @@ use change_log::{
     IncarnationId, IngestError, IngestStart, LogPosition, Segment, SegmentHeader, SegmentName,
     SegmentWriteOptions, SourceDatabase, build_key_index,
 };
-use disk::durable_file;
-use disk::durable_file::SYNC_INTERVAL_BYTES;
+use disk::durable_file::{self, SYNC_INTERVAL_BYTES};
 use disk::progress::SharedMonitor;
 use disk::regular_file::RegularFile;
 use disk::scratch_file;
@@ -44,7 +43,7 @@ pub struct SnapshotClusterAndTime {
 
 /// Segments that are written but not yet published.
 #[must_use]
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct StagedSegments {
     pub(super) files: Vec<(PathBuf, PathBuf)>,
     pub(super) summary: IngestSummary,
@@ -186,12 +185,7 @@ impl ChangeLogWriter {
     }
 
     pub(super) fn remove(&self, path: &Path) -> Result<(), ChangeLogError> {
-        match durable_file::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(ChangeLogError::io("remove", path)(error))
-            }
-            _ => Ok(()),
-        }
+        durable_file::remove_file_if_exists(path).map_err(ChangeLogError::io("remove", path))
     }
 
     /// Creates a temporary file to be renamed later.
@@ -221,19 +215,6 @@ impl ChangeLogWriter {
         Ok(None)
     }
 
-    fn table(&self, name: &str) -> Result<KeyIndexTable<'static>, KeyIndexError> {
-        let file = RegularFile::open(&self.path(name)).map_err(io::Error::other)?;
-        KeyIndexTable::open(Box::new(file))
-    }
-
-    /// Opens the key index if it satisfies `fits`. Errors are ignored, because it can be rebuilt.
-    pub(super) fn open_key_index(
-        &self,
-        fits: impl Fn(&KeyIndex<'_>) -> bool,
-    ) -> Option<KeyIndex<'static>> {
-        self.log.key_index().filter(fits)
-    }
-
     /// Builds the key index in one pass over a snapshot.
     fn rebuild_key_index(
         &self,
@@ -245,14 +226,12 @@ impl ChangeLogWriter {
         let failed = || ChangeLogError::io("write", &self.path(KEY_INDEX_FILE));
         let (path, file) = self.create(KEY_INDEX_FILE, &allowance).map_err(failed())?;
         let mut file = BufWriter::with_capacity(1 << 16, file);
-        let dir = self.log.dir().to_path_buf();
-        let scratch = move || scratch_file::create_with_fallback_dir(&dir);
         let built = build_key_index(
             database,
             incarnation,
             up_to,
             random_hash_key(),
-            &scratch,
+            &|| scratch_file::create_with_fallback_dir(self.log.dir()),
             &mut |bytes| self.monitor.advance(bytes),
             &mut file,
         );
@@ -267,9 +246,9 @@ impl ChangeLogWriter {
         written.map_err(|error| self.classify_error(error, &allowance))?;
         self.persist(&path, KEY_INDEX_FILE).map_err(failed())?;
         self.remove(&self.path(RECENT_KEY_INDEX_FILE))?;
-        let key_index = self
-            .table(KEY_INDEX_FILE)
-            .and_then(|all| KeyIndex::open(all, None));
+        let key_index = RegularFile::open(&self.path(KEY_INDEX_FILE))
+            .map_err(|error| KeyIndexError::from(io::Error::other(error)))
+            .and_then(|file| KeyIndex::open(KeyIndexTable::open(Box::new(file))?, None));
         Ok(key_index.map_err(IngestError::from)?)
     }
 
@@ -321,14 +300,12 @@ impl ChangeLogWriter {
         let newest = self.newest()?;
         let database = SourceDatabase::open(database)?;
         if self.already_covers(&database, origin, newest.as_ref())? {
-            return Ok(StagedSegments {
-                files: Vec::new(),
-                summary: IngestSummary::default(),
-                next: None,
-            });
+            return Ok(StagedSegments::default());
         }
         let start = IngestStart::for_database(&database, origin.cluster_id, newest.as_ref())?;
-        let mut key_index = match self.open_key_index(|key_index| start.can_use_index(key_index)) {
+        // Errors in opening the key index are ignored, because it can be rebuilt.
+        let stored = self.log.key_index();
+        let mut key_index = match stored.filter(|key_index| start.can_use_index(key_index)) {
             Some(key_index) => key_index,
             None => self.rebuild_key_index(&database, start.incarnation, start.after)?,
         };
@@ -398,41 +375,28 @@ impl ChangeLogWriter {
             return Ok(false);
         };
         let stored = self.log.list_segments()?;
-        let in_incarnation: Vec<_> = stored
-            .iter()
-            .filter(|entry| entry.name.incarnation == newest.incarnation)
-            .collect();
-        let Some(index) = in_incarnation
-            .iter()
-            .position(|entry| entry.name.to.main() >= revision)
-        else {
+        let in_incarnation = || {
+            let names = stored.iter().map(|entry| &entry.name);
+            names.filter(|name| name.incarnation == newest.incarnation)
+        };
+        let Some(covering) = in_incarnation().find(|name| name.to.main() >= revision) else {
             return Ok(false);
         };
-        let end = LogPosition::end_of(revision);
-        let covering = in_incarnation.get(index);
-        if covering.is_some_and(|entry| entry.name.after >= end) {
+        let earlier = in_incarnation().take_while(|name| name.to.main() < revision);
+        let before = earlier.last();
+        if covering.after >= LogPosition::end_of(revision) {
             // There is nothing to compare. In a gap, newer databases will show whether the log
             // continues. Before the log's start, the database is from another incarnation only if
             // it is newer than the log; otherwise it predates the removal of the oldest changes.
-            return Ok(index > 0 || origin.at < newest.until);
+            return Ok(before.is_some() || origin.at < newest.until);
         }
-        let segment = |index: usize| match in_incarnation.get(index) {
-            Some(entry) => self.open(&entry.name),
-            None => Ok(None),
-        };
-        let before = index.checked_sub(1).map(segment).transpose()?.flatten();
-        let before = before.as_ref().map(Segment::head);
+        let before = before.map(|name| self.open(name)).transpose()?.flatten();
         // A segment that was just quarantined counts as a gap.
-        let Some(segment) = segment(index)? else {
+        let Some(segment) = self.open(covering)? else {
             return Ok(true);
         };
-        match database.is_earlier_state(before, &segment) {
-            Err(IngestError::Segment(problem)) => {
-                let name = in_incarnation
-                    .get(index)
-                    .map_or(newest, |entry| &entry.name);
-                self.quarantine(name, problem).map(|()| true)
-            }
+        match database.is_earlier_state(before.as_ref().map(Segment::head), &segment) {
+            Err(IngestError::Segment(problem)) => self.quarantine(covering, problem).map(|()| true),
             is_earlier => Ok(is_earlier?),
         }
     }

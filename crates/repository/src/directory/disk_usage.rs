@@ -63,12 +63,11 @@ impl DiskUsage {
             let read = for_each_extent(&dir, progress, &mut |start, end, is_shared| {
                 ranges.push((start..end, is_shared));
             });
-            match read {
-                Ok(()) => usage.add(number, ranges),
-                Err(_) => {
-                    let name = entry.name.clone();
-                    usage.without_ranges.insert(name, entry.disk_bytes);
-                }
+            if read.is_ok() {
+                usage.add(number, ranges);
+            } else {
+                let name = entry.name.clone();
+                usage.without_ranges.insert(name, entry.disk_bytes);
             }
         }
         usage
@@ -146,11 +145,8 @@ impl DiskUsage {
     /// Returns the bytes freed by removing all these entries.
     #[must_use]
     pub fn freed_by(&self, removed: &BTreeSet<&str>) -> u64 {
-        let is_removed = |entry: u32| {
-            let name = self.entries.get(entry as usize);
-            name.is_some_and(|name| removed.contains(name.as_str()))
-        };
-        let is_removed: Vec<bool> = (0..).map(is_removed).take(self.entries.len()).collect();
+        let names = self.entries.iter();
+        let is_removed: Vec<_> = names.map(|name| removed.contains(name.as_str())).collect();
         let all_removed = |holders: &Holders| {
             let mut all = holders.iter().cloned().flatten();
             all.all(|entry| is_removed.get(entry as usize) == Some(&true))
@@ -254,12 +250,8 @@ impl DiskUsageAccumulator {
 
     fn add_range(&mut self, mut start: u64, mut end: u64) {
         // Coalesce all overlapping and adjacent ranges.
-        while let Some((known_start, known_end)) = self
-            .ranges
-            .range(..=end)
-            .next_back()
-            .map(|(start, end)| (*start, *end))
-            .filter(|(_, known_end)| *known_end >= start)
+        while let Some((&known_start, &known_end)) = self.ranges.range(..=end).next_back()
+            && known_end >= start
         {
             self.ranges.remove(&known_start);
             self.bytes = self.bytes.saturating_sub(known_end - known_start);

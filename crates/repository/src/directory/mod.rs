@@ -8,10 +8,6 @@
 //!
 //! Listing and retention trust the metadata, and check only that the files exist and the snapshot
 //! has the right length, because reading every backup each time would disturb etcd.
-//!
-//! - [`stored_backup`], [`file_names`]: a backup's files and their names.
-//! - [`block_hashes`]: a hash for each block of a snapshot.
-//! - [`disk_usage`]: the disk usage of backups that share space.
 
 pub mod block_hashes;
 pub mod disk_usage;

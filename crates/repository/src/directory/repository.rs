@@ -208,10 +208,8 @@ impl Repository {
         let identity = RepositoryIdentity::read(&self.root).ok().flatten();
         for name in names {
             let path = self.root.join(&name);
-            if name.starts_with('.') && !name.starts_with(PARTIAL_PREFIX) {
-                continue;
-            }
-            if additional_etcd_name(&name, &path).is_some() {
+            let is_hidden = name.starts_with('.') && !name.starts_with(PARTIAL_PREFIX);
+            if is_hidden || additional_etcd_name(&name, &path).is_some() {
                 continue;
             }
             let kind = RepositoryEntryKind::detect(&path, &name);
@@ -268,10 +266,7 @@ impl Repository {
     /// Releases a held backup, so that retention may remove it again.
     pub fn release(&self, name: &str) -> Result<(), RepositoryError> {
         let path = self.backup_dir(name)?.join(HOLD_FILE);
-        match durable_file::remove_file(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed.map_err(RepositoryError::io("remove", &path))?,
-        }
+        durable_file::remove_file_if_exists(&path).map_err(RepositoryError::io("remove", &path))?;
         self.sync_backup(name)
     }
 
@@ -285,10 +280,12 @@ impl Repository {
         {
             return Ok(path);
         }
-        Err(RepositoryError::NoBackup {
-            root: self.root.clone(),
-            name: name.into(),
-        })
+        Err(self.no_backup(name))
+    }
+
+    fn no_backup(&self, name: &str) -> RepositoryError {
+        let (root, name) = (self.root.clone(), name.into());
+        RepositoryError::NoBackup { root, name }
     }
 
     fn sync_backup(&self, name: &str) -> Result<(), RepositoryError> {
@@ -359,10 +356,8 @@ impl LockedRepository {
         let after_newest =
             newest.and_then(|newest| newest.checked_add(SignedDuration::from_secs(1)).ok());
         let name = format_backup_name(after_newest.map_or(now, |after| after.max(now)));
-        let dir = self.root().join(format!("{PARTIAL_PREFIX}{name}"));
-        let staging = StagingDir::in_repository(self.clone(), self.root().join(&name), name, dir)?;
         // Once the sequence number saturates, names determine the order.
-        Ok((staging, sequence.saturating_add(1)))
+        Ok((self.begin_named(&name)?, sequence.saturating_add(1)))
     }
 
     /// Records that a new backup is taken in this repository, and returns the repository ID.
@@ -374,7 +369,7 @@ impl LockedRepository {
             .map_err(RepositoryError::io("update", &path))
     }
 
-    pub(crate) fn begin_copy(self: &Arc<Self>, name: &str) -> Result<StagingDir, RepositoryError> {
+    pub(crate) fn begin_named(self: &Arc<Self>, name: &str) -> Result<StagingDir, RepositoryError> {
         let dir = self.root().join(format!("{PARTIAL_PREFIX}{name}"));
         StagingDir::in_repository(self.clone(), self.root().join(name), name.into(), dir)
     }
@@ -394,10 +389,7 @@ impl LockedRepository {
     pub fn promote_to_tiered(&self, name: &str) -> Result<(), RepositoryError> {
         let path = self.backup_dir(name)?;
         let RepositoryEntryKind::Backup(backup) = RepositoryEntryKind::detect(&path, name) else {
-            return Err(RepositoryError::NoBackup {
-                root: self.root.clone(),
-                name: name.into(),
-            });
+            return Err(self.no_backup(name));
         };
         let mut record = backup.record;
         record.history_of = Some(record.origin.clone());

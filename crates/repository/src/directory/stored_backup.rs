@@ -2,8 +2,7 @@
 
 use super::error::BackupFileError;
 use super::file_names::{METADATA_FILE, snapshot_file};
-use crate::directory::block_hashes;
-use crate::directory::block_hashes::BlockHashes;
+use crate::directory::block_hashes::{self, BlockHashes};
 use disk::regular_file::read_small;
 use policy::metadata::{BackupMetadata, is_valid_origin};
 use ring::digest::{SHA256, digest};

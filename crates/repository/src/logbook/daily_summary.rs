@@ -106,53 +106,40 @@ impl DailySummary {
             }
             return;
         }
-        match Timestamped::<LogbookEvent>::deserialize(&value) {
-            Ok(Timestamped { at, what }) if self.count(at, &what) => {}
-            _ => {
-                if let Value::Object(line) = value {
-                    self.add_event(line);
-                }
-            }
+        let event = Timestamped::<LogbookEvent>::deserialize(&value);
+        let is_counted = event.is_ok_and(|event| self.count(event.at, event.what));
+        if !is_counted && let Value::Object(line) = value {
+            self.add_event(line);
         }
     }
 
     /// Adds a frequent event to the totals. Returns `false` for rare events.
-    fn count(&mut self, at: Timestamp, event: &LogbookEvent) -> bool {
-        match event.clone() {
-            LogbookEvent::Backup(payload) => {
+    fn count(&mut self, at: Timestamp, event: LogbookEvent) -> bool {
+        match event {
+            LogbookEvent::Backup(what) => {
                 let backups = &mut self.backups;
                 add(&mut backups.count, 1);
-                add(&mut backups.took_ms, payload.took_ms);
-                add(&mut backups.written_bytes, payload.written_bytes);
-                backups.longest_ms = backups.longest_ms.max(payload.took_ms);
-                keep_last(&mut backups.last, Some(Timestamped { at, what: payload }));
+                add(&mut backups.took_ms, what.took_ms);
+                add(&mut backups.written_bytes, what.written_bytes);
+                backups.longest_ms = backups.longest_ms.max(what.took_ms);
+                keep_last(&mut backups.last, Some(Timestamped { at, what }));
             }
-            LogbookEvent::Failure(payload) => {
+            LogbookEvent::Failure(what) => {
                 add(&mut self.failures.count, 1);
-                self.failures.add_reason(payload.reason.clone(), 1);
-                keep_last(
-                    &mut self.failures.last,
-                    Some(Timestamped { at, what: payload }),
-                );
+                self.failures.add_reason(what.reason.clone(), 1);
+                keep_last(&mut self.failures.last, Some(Timestamped { at, what }));
             }
-            LogbookEvent::Copy(payload) => {
+            LogbookEvent::Copy(what) => {
                 add(&mut self.copies.count, 1);
-                add(&mut self.copies.sent_bytes, payload.sent_bytes);
-                keep_last(
-                    &mut self.copies.last,
-                    Some(Timestamped { at, what: payload }),
-                );
+                add(&mut self.copies.sent_bytes, what.sent_bytes);
+                keep_last(&mut self.copies.last, Some(Timestamped { at, what }));
             }
-            LogbookEvent::CopyFailure(payload) => {
-                add(&mut self.copies.failures, 1);
-                keep_last(
-                    &mut self.copies.last_failure,
-                    Some(Timestamped { at, what: payload }),
-                );
+            LogbookEvent::CopyFailure(what) => {
+                let copies = &mut self.copies;
+                add(&mut copies.failures, 1);
+                keep_last(&mut copies.last_failure, Some(Timestamped { at, what }));
             }
-            LogbookEvent::Sizes(payload) => {
-                keep_last(&mut self.sizes, Some(Timestamped { at, what: payload }))
-            }
+            LogbookEvent::Sizes(what) => keep_last(&mut self.sizes, Some(Timestamped { at, what })),
             LogbookEvent::Life(_) | LogbookEvent::Restore(_) | LogbookEvent::Version(_) => {
                 return false;
             }

@@ -3,15 +3,13 @@
 //! Nothing depends on the logbook or fails because of it; a writer gets at most one warning.
 
 use crate::directory::{Repository, RepositoryError, lock_file};
-use crate::logbook::event::encode_line;
-use crate::logbook::event::{LogbookEvent, Timestamped};
+use crate::logbook::event::{LogbookEvent, Timestamped, encode_line};
 use crate::logbook::format::{
     LogbookTail, TAIL_BYTES, daily_summaries, fold_days, parse_tail, utc_date,
 };
 use crate::logbook::resource_sizes::ResourceSizes;
-use disk::durable_file;
 use disk::regular_file::{FileOpenError, RegularFile};
-use disk::run_without_runtime;
+use disk::{durable_file, run_without_runtime};
 use etcd_file::ReadAt;
 use jiff::Timestamp;
 use std::fs::File;

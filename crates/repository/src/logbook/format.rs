@@ -1,8 +1,7 @@
 //! Parses the logbook and folds it into daily summaries. Unreadable lines are skipped and counted.
 
 use super::event::{BackupSuccessEvent, DAY_KIND, LogbookEvent, Timestamped};
-use crate::logbook::daily_summary;
-use crate::logbook::daily_summary::DailySummary;
+use crate::logbook::daily_summary::{self, DailySummary};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;

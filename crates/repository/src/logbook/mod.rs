@@ -2,19 +2,14 @@
 //! `docs/reference/backup-format.md` describes.
 //!
 //! Each event is one line. Each finished day is folded into a single line, which bounds the size.
-//!
-//! - [`event`], [`resource_sizes`]: the contents of a line.
-//! - [`daily_summary`]: the summary of a day.
-//! - [`mod@format`], [`mod@file`]: parsing and folding, and the file on disk.
-
-pub mod event;
-
-pub use daily_summary::DailySummary;
-pub use event::{LogbookEvent, Timestamped};
 
 pub mod daily_summary;
+pub mod event;
 pub mod file;
 pub mod format;
 pub mod resource_sizes;
 #[cfg(test)]
 mod tests;
+
+pub use daily_summary::DailySummary;
+pub use event::{LogbookEvent, Timestamped};

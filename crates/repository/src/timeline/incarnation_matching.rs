@@ -45,7 +45,7 @@ impl IncarnationGroups {
 
     /// Returns the group of a backup. An emptied etcd is a new incarnation, although its data does
     /// not show that yet.
-    fn key(&self, backup: &TimelineBackup) -> (usize, bool) {
+    pub(super) fn key(&self, backup: &TimelineBackup) -> (usize, bool) {
         let newest = self.newest_with_data;
         let is_emptied =
             backup.revision <= 1 && newest.is_some_and(|newest| backup.sequence > newest);
@@ -54,10 +54,6 @@ impl IncarnationGroups {
 
     pub(super) fn backup_groups(&self) -> Vec<(usize, bool)> {
         self.backups.keys().copied().collect()
-    }
-
-    pub(super) fn is_in_group(&self, backup: &TimelineBackup, group: (usize, bool)) -> bool {
-        self.key(backup) == group
     }
 
     /// Merges a chunk and a group of backups into one incarnation.

@@ -68,19 +68,13 @@ impl Timeline {
         entries: &[RepositoryEntry],
     ) -> Result<Self, TimelineError> {
         let log = ChangeLog::for_repository(repository);
-        let names: Vec<_> = log
-            .list_segments()?
-            .into_iter()
-            .map(|item| item.name)
-            .collect();
+        let names: Vec<_> = log.list_segments()?.iter().map(|item| item.name).collect();
         let mut backups = verified_backups(repository, entries);
         let mut groups = IncarnationGroups::new(&backups, &names);
         let chunks = || names.chunk_by(|item, next| item.incarnation == next.incarnation);
         for (chunk, segments) in chunks().enumerate() {
             let links = groups.backup_groups().into_iter().map(|group| {
-                let of_group = backups
-                    .iter()
-                    .filter(|item| groups.is_in_group(item, group));
+                let of_group = backups.iter().filter(|item| groups.key(item) == group);
                 let mut newest_first: Vec<_> = of_group.collect();
                 newest_first.sort_by_key(|backup| std::cmp::Reverse(backup.sequence));
                 (match_segments(&log, segments, &newest_first), group)
@@ -122,14 +116,15 @@ impl Timeline {
             .filter(move |backup| backup.incarnation == incarnation)
     }
 
+    pub(super) fn segments_in(&self, incarnation: usize) -> impl Iterator<Item = &SegmentName> {
+        let segments = self.segments.iter();
+        segments.filter_map(move |(name, owner)| (*owner == incarnation).then_some(name))
+    }
+
     /// Returns the segments of an incarnation, split wherever the change log's own incarnation
     /// changes.
     pub fn incarnation_chunks(&self, incarnation: usize) -> Vec<Vec<SegmentName>> {
-        let segments = self
-            .segments
-            .iter()
-            .filter(|(_, owner)| *owner == incarnation);
-        let names: Vec<_> = segments.map(|(name, _)| *name).collect();
+        let names: Vec<_> = self.segments_in(incarnation).copied().collect();
         let chunks = names.chunk_by(|item, next| item.incarnation == next.incarnation);
         chunks.map(<[_]>::to_vec).collect()
     }
@@ -215,11 +210,7 @@ impl Timeline {
             .backups
             .iter()
             .max_by_key(|item| (!item.is_secondary, item.sequence));
-        let has_backup = |incarnation| {
-            self.backups
-                .iter()
-                .any(|item| item.incarnation == incarnation)
-        };
+        let has_backup = |incarnation| self.backups_in(incarnation).next().is_some();
         let since = self.segments.last().filter(|(name, incarnation)| {
             !has_backup(*incarnation) && backup.is_none_or(|backup| backup.at <= name.until)
         });

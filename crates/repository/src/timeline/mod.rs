@@ -4,11 +4,6 @@
 //! An incarnation is one history of changes. It ends when etcd is reset or restored. The cluster ID
 //! often stays the same and revisions can repeat, so every backup, segment and [`TimelinePoint`] belongs
 //! to an incarnation.
-//!
-//! - `load`: builds the [`Timeline`] from a repository.
-//! - `incarnation_matching`: matches segments to the incarnations of backups.
-//! - `incarnation`: the data types and their display.
-//! - [`time_lookup`], [`object_timestamps`]: resolve timestamps and revisions.
 
 mod incarnation;
 mod incarnation_matching;

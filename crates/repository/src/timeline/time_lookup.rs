@@ -71,12 +71,8 @@ impl Timeline {
         let mut segments = self.segments.iter().rev();
         let segment = segments.find(|(name, _)| name.since <= time);
         if let Some((name, incarnation)) = segment.filter(|(name, _)| time < name.until) {
-            return Ok(TimeLookup::Found(self.resolve_in_segment(
-                name,
-                *incarnation,
-                time,
-                prefixes,
-            )?));
+            let point = self.resolve_in_segment(name, *incarnation, time, prefixes)?;
+            return Ok(TimeLookup::Found(point));
         }
         let logged = segment.map(|(name, incarnation)| RecordedState {
             at: name.until,
@@ -176,16 +172,12 @@ impl Timeline {
         incarnation: usize,
         revision: i64,
     ) -> Result<Option<TimelinePoint>, TimelineError> {
-        let own_segments = || {
-            self.segments
-                .iter()
-                .filter(|(_, owner)| *owner == incarnation)
-        };
-        let mut segments = own_segments().rev();
-        let segment =
-            segments.find(|(name, _)| (name.after.main()..=name.to.main()).contains(&revision));
+        let segment = self
+            .segments_in(incarnation)
+            .filter(|name| (name.after.main()..=name.to.main()).contains(&revision))
+            .last();
         let backups = || self.backups_in(incarnation);
-        if let Some((name, _)) = segment {
+        if let Some(name) = segment {
             let history = LogHistory::new(vec![self.log.segment(name)?]);
             let around = history.marks_around_revision(revision);
             let exact = around.until.filter(|mark| mark.revision == revision);
@@ -219,11 +211,8 @@ impl Timeline {
     pub fn newest_point(&self, incarnation: usize) -> Option<TimelinePoint> {
         let backups = self.backups_in(incarnation);
         let backups = backups.map(|backup| (backup.revision, backup.at));
-        let segments = self
-            .segments
-            .iter()
-            .filter(|(_, owner)| *owner == incarnation);
-        let segments = segments.map(|(name, _)| (name.to.last_complete_revision(), name.until));
+        let segments = self.segments_in(incarnation);
+        let segments = segments.map(|name| (name.to.last_complete_revision(), name.until));
         let (revision, at) = backups.chain(segments).max()?;
         Some(TimelinePoint {
             incarnation,

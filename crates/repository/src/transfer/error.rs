@@ -4,7 +4,7 @@ use crate::directory::RepositoryError;
 use crate::verify::snapshot::VerifyError;
 use disk::regular_file::FileOpenError;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use text::size::mib;
 
 #[derive(Debug, thiserror::Error)]
@@ -48,23 +48,6 @@ pub enum TransferError {
         size_bytes: u64,
         free_bytes: u64,
     },
-    #[error("cannot {operation} {path}: {source}")]
-    Write {
-        /// The operation as a verb, such as `create`.
-        operation: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
     #[error(transparent)]
     Verify(#[from] VerifyError),
-}
-
-impl TransferError {
-    pub(super) fn write(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| TransferError::Write {
-            operation,
-            path: path.into(),
-            source,
-        }
-    }
 }

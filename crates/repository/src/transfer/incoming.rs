@@ -3,7 +3,7 @@
 use super::error::TransferError;
 use crate::directory::file_names::{METADATA_FILE, snapshot_file};
 use crate::directory::parse_backup_time;
-use crate::directory::{FilesystemSpace, Repository, StagingDir};
+use crate::directory::{FilesystemSpace, Repository, RepositoryError, StagingDir};
 use crate::verify::report::VerifyReport;
 use crate::verify::snapshot::verify_new;
 use disk::durable_file;
@@ -89,30 +89,14 @@ impl IncomingBackup {
         }
         Ok((target, report))
     }
-}
 
-/// Returns a sequence number that sorts the backup after the older ones in `dir`. Its own number
-/// may come from a lost directory and could make an old backup the latest.
-fn sequence_among(dir: &Path, name: &str, own: u64) -> u64 {
-    let entries = Repository::open(dir).and_then(|existing| existing.entries());
-    let entries = entries.unwrap_or_default();
-    let existing = entries
-        .iter()
-        .filter_map(|entry| Some((entry.metadata()?.sequence, entry.name.as_str())));
-    // Equal sequence numbers are ordered by name.
-    let older = existing.clone().filter(|(_, other)| *other < name).max();
-    let next = older.or_else(|| existing.min());
-    next.map_or(own, |(sequence, _)| sequence)
-}
-
-impl IncomingBackup {
     pub(super) fn write(
         &self,
         file: &str,
         write: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<(), TransferError> {
         let path = self.staging.path(file);
-        write(&path).map_err(TransferError::write("write", &path))
+        Ok(write(&path).map_err(RepositoryError::io("write", &path))?)
     }
 
     pub(super) fn ensure_space_for(
@@ -142,7 +126,7 @@ impl IncomingBackup {
         monitor: &dyn ProgressMonitor,
     ) -> Result<u64, TransferError> {
         let path = self.staging.path(file);
-        let mut out = durable_file::create(&path).map_err(TransferError::write("create", &path))?;
+        let mut out = durable_file::create(&path).map_err(RepositoryError::io("create", &path))?;
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut bytes = 0;
         loop {
@@ -154,13 +138,27 @@ impl IncomingBackup {
             let data = chunk.get(..count).unwrap_or_default();
             durable_file::append(&mut out, data)
                 .and_then(|()| tee.write_all(data))
-                .map_err(TransferError::write("write", &path))?;
+                .map_err(RepositoryError::io("write", &path))?;
             bytes += count as u64;
             if monitor.advance(count as u64).is_break() {
                 return Err(TransferError::Broken("the transfer was interrupted".into()));
             }
         }
-        durable_file::sync(&out).map_err(TransferError::write("sync", &path))?;
+        durable_file::sync(&out).map_err(RepositoryError::io("sync", &path))?;
         Ok(bytes)
     }
+}
+
+/// Returns a sequence number that sorts the backup after the older ones in `dir`. Its own number
+/// may come from a lost directory and could make an old backup the latest.
+fn sequence_among(dir: &Path, name: &str, own: u64) -> u64 {
+    let entries = Repository::open(dir).and_then(|existing| existing.entries());
+    let entries = entries.unwrap_or_default();
+    let existing = entries
+        .iter()
+        .filter_map(|entry| Some((entry.metadata()?.sequence, entry.name.as_str())));
+    // Equal sequence numbers are ordered by name.
+    let older = existing.clone().filter(|(_, other)| *other < name).max();
+    let next = older.or_else(|| existing.min());
+    next.map_or(own, |(sequence, _)| sequence)
 }

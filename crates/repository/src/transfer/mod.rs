@@ -1,8 +1,4 @@
 //! Transfers backups between repositories. A received backup is published only after verification.
-//!
-//! - `tar_stream`: sends and receives a backup as a tar stream.
-//! - `incoming`: stages and verifies a received backup.
-//! - [`volume_copy`]: copies backups to a volume.
 
 mod error;
 mod incoming;

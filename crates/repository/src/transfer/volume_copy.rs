@@ -5,8 +5,7 @@
 //! unavailable, full or slow volume would stop all backups.
 
 use crate::directory::{
-    FilesystemSpace, LockedRepository, Repository, RepositoryEntry, RepositoryError,
-    describe_imported,
+    LockedRepository, Repository, RepositoryEntry, RepositoryError, describe_imported,
 };
 use crate::prune::prune;
 use crate::transfer::{TransferError, copy_from_repository};
@@ -119,15 +118,12 @@ pub fn copy_new_backups(
     problem.map_or(Ok(outcome), Err)
 }
 
-fn listed<'l>(entries: &'l [RepositoryEntry]) -> Vec<VolumeCopyCandidate<'l>> {
-    let entries = entries.iter();
-    let listed = |entry: &'l RepositoryEntry| {
-        Some(VolumeCopyCandidate {
-            name: &entry.name,
-            record: entry.metadata()?,
-        })
-    };
-    entries.filter_map(listed).collect()
+fn listed(entries: &[RepositoryEntry]) -> Vec<VolumeCopyCandidate<'_>> {
+    let listed = entries.iter().filter_map(|entry| {
+        let (name, record) = (&entry.name, entry.metadata()?);
+        Some(VolumeCopyCandidate { name, record })
+    });
+    listed.collect()
 }
 
 fn free_space_for(
@@ -136,7 +132,7 @@ fn free_space_for(
     outcome: &mut VolumeCopyOutcome,
 ) -> Result<(), VolumeCopyError> {
     let needed_bytes = backup.record.written_bytes.saturating_add(MARGIN_BYTES);
-    let space = || FilesystemSpace::measure(volume.root()).map(|space| space.free_bytes);
+    let space = || volume.space().map(|space| space.free_bytes);
     let mut free_bytes = space()?;
     if free_bytes >= needed_bytes {
         return Ok(());
@@ -183,7 +179,7 @@ fn copy(
         .filter_map(|entry| Some(entry.metadata()?.sequence))
         .max()
         .unwrap_or_default();
-    let staging = volume.begin_copy(name)?;
+    let staging = volume.begin_named(name)?;
     let mut incoming = copy_from_repository(from, staging, monitor).map_err(failed)?;
     if incoming.record.history_of.is_some() {
         return Ok(false);

@@ -1,7 +1,6 @@
 //! Checks a snapshot's bytes against its block hashes or its SHA-256 trailer, and hashes streams.
 
-use crate::directory::block_hashes;
-use crate::directory::{MAX_METADATA_BYTES, StoredBackup};
+use crate::directory::{MAX_METADATA_BYTES, StoredBackup, block_hashes};
 use crate::verify::report::VerifyCheck;
 use disk::regular_file::{RegularFile, read_small};
 use etcd_file::ReadAt;
@@ -71,21 +70,17 @@ pub(super) fn check_trailer(
             return VerifyCheck::new(TRAILER, Some(false), detail, start);
         }
     };
-    match snapshot_trailer::digests(file, data_bytes, progress) {
-        Ok(digests) if digests.stored == digests.computed => {
-            let detail = format!("SHA-256 {}", hex(&digests.computed));
-            VerifyCheck::new(TRAILER, Some(true), detail, start)
-        }
-        Ok(digests) => {
-            let detail = format!(
-                "SHA-256 mismatch: found {}, expected {}",
-                hex(&digests.computed),
-                hex(&digests.stored)
-            );
-            VerifyCheck::new(TRAILER, Some(false), detail, start)
-        }
-        Err(failure) => VerifyCheck::failed(TRAILER, &failure, start),
-    }
+    let digests = match snapshot_trailer::digests(file, data_bytes, progress) {
+        Ok(digests) => digests,
+        Err(failure) => return VerifyCheck::failed(TRAILER, &failure, start),
+    };
+    let (found, expected) = (hex(&digests.computed), hex(&digests.stored));
+    let detail = if found == expected {
+        format!("SHA-256 {found}")
+    } else {
+        format!("SHA-256 mismatch: found {found}, expected {expected}")
+    };
+    VerifyCheck::new(TRAILER, Some(found == expected), detail, start)
 }
 
 /// Describes the byte ranges of a snapshot that do not match the block hashes.

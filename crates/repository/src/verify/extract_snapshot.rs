@@ -203,6 +203,7 @@ impl SnapshotExtractor<'_> {
         Read::take(&mut *source, HEAD_BYTES as u64).read_to_end(&mut head)?;
         let format = FileFormat::detect(&head);
         let mut stream = head.as_slice().chain(source);
+        let read_inner = |this: &mut Self, inner: &mut dyn Read| this.read(inner, layers - 1);
         match format {
             FileFormat::Database if self.found.is_some() => Err(io::Error::other(
                 "the archive contains more than one snapshot; extract it manually and \
@@ -213,8 +214,8 @@ impl SnapshotExtractor<'_> {
                 Ok(())
             }
             _ if layers == 0 => Ok(()),
-            FileFormat::Gzip => self.read_limited(&mut MultiGzDecoder::new(stream), layers),
-            FileFormat::Zstd => self.read_limited(&mut ZstdReader::new(&mut stream), layers),
+            FileFormat::Gzip => self.limited(&mut MultiGzDecoder::new(stream), read_inner),
+            FileFormat::Zstd => self.limited(&mut ZstdReader::new(&mut stream), read_inner),
             FileFormat::Tar => {
                 // Raw entries: otherwise `tar` reads a long name into memory, whatever its length.
                 let mut archive = tar::Archive::new(stream);
@@ -239,12 +240,6 @@ impl SnapshotExtractor<'_> {
 
     /// Reads a decompressed stream within the budget. Skipped data counts too, because it takes
     /// time.
-    fn read_limited(&mut self, source: &mut dyn Read, layers: u32) -> io::Result<()> {
-        self.limited(source, |extractor, source| {
-            extractor.read(source, layers - 1)
-        })
-    }
-
     fn limited(
         &mut self,
         source: &mut dyn Read,
@@ -267,13 +262,15 @@ impl SnapshotExtractor<'_> {
             if length == 0 {
                 return Ok(file);
             }
-            self.left_bytes = self
-                .left_bytes
-                .checked_sub(length as u64)
-                .ok_or_else(too_large)?;
+            spend(&mut self.left_bytes, length)?;
             file.write_all(chunk.get(..length).unwrap_or_default())?;
         }
     }
+}
+
+fn spend(left_bytes: &mut u64, bytes: usize) -> io::Result<()> {
+    *left_bytes = left_bytes.checked_sub(bytes as u64).ok_or_else(too_large)?;
+    Ok(())
 }
 
 fn too_large() -> io::Error {
@@ -291,10 +288,7 @@ struct LimitedReader<'r> {
 impl Read for LimitedReader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let length = self.source.read(buf)?;
-        self.left_bytes = self
-            .left_bytes
-            .checked_sub(length as u64)
-            .ok_or_else(too_large)?;
+        spend(&mut self.left_bytes, length)?;
         Ok(length)
     }
 }

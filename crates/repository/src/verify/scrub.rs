@@ -7,15 +7,13 @@
 //! Reads are rate-limited, because Pods have no field for the I/O class and a process can set it
 //! only with `unsafe`.
 
-use crate::directory::block_hashes;
-use crate::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
+use crate::directory::block_hashes::{self, BLOCK_BYTES, BlockHashes};
 use crate::directory::{Repository, RepositoryError, StoredBackup};
 use crate::verify::snapshot::verify_additional_files;
 use disk::direct_read::UncachedFile;
-use disk::durable_file;
 use disk::progress::{ProgressMonitor, RateLimitingMonitor, SharedMonitor};
 use disk::regular_file::read_small;
-use disk::{DiskHangError, DiskWatchdog};
+use disk::{DiskHangError, DiskWatchdog, durable_file};
 use etcd_file::ReadAt;
 use jiff::Timestamp;
 use policy::scrub::{ScrubCandidate, ScrubPlan, plan_scrub};
@@ -165,10 +163,7 @@ fn scrubbable_backups(repository: &Repository) -> Result<Vec<ScrubCandidate>, Re
 
 fn read_scrub_times(repository: &Repository) -> BTreeMap<String, Timestamp> {
     let json = read_small(&repository.root().join(TIMES_FILE), MAX_TIMES_BYTES);
-    let times = json
-        .ok()
-        .and_then(|json| serde_json::from_slice(&json).ok());
-    times.unwrap_or_default()
+    serde_json::from_slice(&json.unwrap_or_default()).unwrap_or_default()
 }
 
 fn record_scrub_time(
@@ -281,24 +276,17 @@ fn repair(
         && let Ok(hashes) = backup.block_hashes()
         && let Ok(hashes) = BlockHashes::parse(&hashes)
     {
-        for other in scrubbable_backups(repository)?
-            .iter()
-            .filter(|other| other.name != name)
-        {
+        for other in scrubbable_backups(repository)? {
             let before = ranges.len();
-            if before > 0
-                && copy_blocks(
-                    repository,
-                    &other.name,
-                    &backup,
-                    &hashes,
-                    &mut ranges,
-                    &mut may_continue,
-                )
-                .is_some()
-                && ranges.len() < before
-            {
-                from.push(other.name.clone());
+            if before == 0 || other.name == name {
+                continue;
+            }
+            let dir = repository.root().join(&other.name);
+            if let Ok(source) = StoredBackup::read(&dir, &other.name) {
+                copy_blocks(&source, &backup, &hashes, &mut ranges, &mut may_continue);
+            }
+            if ranges.len() < before {
+                from.push(other.name);
             }
         }
     }
@@ -322,18 +310,16 @@ fn repair(
 /// Rewrites the corrupt blocks that backup `other` also has, and removes from `ranges` those that
 /// then read back intact.
 fn copy_blocks(
-    repository: &Repository,
-    other: &str,
+    other: &StoredBackup,
     backup: &StoredBackup,
     hashes: &BlockHashes<'_>,
     ranges: &mut Vec<Range<u64>>,
     may_continue: &mut dyn FnMut() -> bool,
 ) -> Option<()> {
-    let other = StoredBackup::read(&repository.root().join(other), other).ok()?;
     let other_hashes = other.block_hashes().ok()?;
     let other_hashes = BlockHashes::parse(&other_hashes).ok()?;
     let open = |backup: &StoredBackup| UncachedFile::open(&backup.snapshot()).ok();
-    let (source, written) = (open(&other)?, open(backup)?);
+    let (source, written) = (open(other)?, open(backup)?);
     let file = OpenOptions::new().write(true).open(backup.snapshot());
     let file = file.ok()?;
     ranges.retain(|range| {
@@ -359,10 +345,7 @@ fn is_block_intact(
     hashes: &BlockHashes<'_>,
     block: &mut Vec<u8>,
 ) -> bool {
-    block.resize(
-        usize::try_from(range.end - range.start).unwrap_or_default(),
-        0,
-    );
+    block.resize((range.end - range.start) as usize, 0);
     let expected = hashes.block_hash(range.start / BLOCK_BYTES as u64);
     let read = file.read_exact_at(block, range.start);
     read.is_ok() && Some(*blake3::hash(block).as_bytes()) == expected

@@ -3,18 +3,14 @@
 //! Levels are cumulative: `trailer` checks the SHA-256 at the end of the file, `structure` walks
 //! all pages, `content` reads all records, and `member` compares HashKV with a live member.
 
-use crate::directory::block_hashes;
 use crate::directory::file_names::METADATA_FILE;
-use crate::directory::{BackupFileError, StoredBackup};
-pub(crate) use crate::verify::checksums::parse_backup_name;
+use crate::directory::{BackupFileError, StoredBackup, block_hashes};
 use crate::verify::checksums::{
-    HashingWriter, TRAILER, check_blocks, check_trailer, describe_corrupt_blocks,
+    HashingWriter, TRAILER, check_blocks, check_trailer, describe_corrupt_blocks, parse_backup_name,
 };
 use crate::verify::extract_snapshot::open_snapshot;
-use crate::verify::hashkv_comparison;
-use crate::verify::hashkv_comparison::HashKvComparison;
-use crate::verify::report::snapshot_metadata;
-pub use crate::verify::report::{SnapshotDetails, VerifyCheck, VerifyReport};
+use crate::verify::hashkv_comparison::{self, HashKvComparison};
+use crate::verify::report::{SnapshotDetails, VerifyCheck, VerifyReport, snapshot_metadata};
 use disk::direct_read::UncachedFile;
 use disk::progress::{ProgressMonitor, run_concurrently};
 use disk::regular_file::{FileOpenError, RegularFile};
@@ -178,7 +174,7 @@ impl Verification {
             })
         };
         let mut db_checks = Vec::new();
-        let (check, checked) = if options.level >= VerifyLevel::Structure {
+        let (mut check, checked) = if options.level >= VerifyLevel::Structure {
             let data = LengthLimitedFile::new(&file, data_bytes);
             let checking = |monitor: &dyn ProgressMonitor| {
                 check_database(&data, origin, options, monitor, &mut db_checks)
@@ -188,30 +184,22 @@ impl Verification {
             monitor.step(TRAILER, data_bytes);
             (check_bytes(&mut |bytes| monitor.advance(bytes)), None)
         };
-        let mut checks = vec![check];
-        let mut backup = None;
+        let (mut files_check, mut backup) = (None, None);
         if let Some(dir) = dir {
-            if let Some(check) = checks.first_mut().filter(|check| check.ok == Some(false)) {
+            if check.ok == Some(false) {
                 evict();
                 check.errors.extend(describe_corrupt_blocks(&file, dir));
             }
-            let (check, found) = check_files(dir, &path);
-            checks.extend(check);
-            backup = found;
+            (files_check, backup) = check_files(dir, &path);
         }
-        checks.append(&mut db_checks);
-        let summary = checked
-            .as_ref()
-            .and_then(|checked| checked.summary.as_ref());
-        if let (Some(backup), Some(summary)) = (&backup, summary)
-            && let Some(check) = checks.iter_mut().find(|check| check.name == FILES)
+        if let (Some(check), Some(backup), Some(checked)) = (&mut files_check, backup, &checked)
+            && let Some(summary) = &checked.summary
         {
-            compare_with_metadata(
-                &backup.record.snapshot,
-                &snapshot_metadata(summary, data_bytes, file.size_bytes()),
-                check,
-            );
+            let found = snapshot_metadata(summary, data_bytes, file.size_bytes());
+            compare_with_metadata(&backup.record.snapshot, &found, check);
         }
+        let mut checks = vec![check];
+        checks.extend(files_check.into_iter().chain(db_checks));
         Ok(Verification {
             path,
             data_bytes,
@@ -337,24 +325,17 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<VerifyCheck>, Option<Stor
         let detail = format!(
             "{METADATA_FILE} is missing, so files other than the snapshot cannot be verified"
         );
-        return (
-            has_hashes.then(|| VerifyCheck::new(FILES, None, detail, start)),
-            None,
-        );
+        let check = has_hashes.then(|| VerifyCheck::new(FILES, None, detail, start));
+        return (check, None);
     }
-    let failed = |detail: String| {
-        (
-            Some(VerifyCheck::new(FILES, Some(false), detail, start)),
-            None,
-        )
-    };
-    let backup = match StoredBackup::read(dir, &parse_backup_name(snapshot)) {
-        Ok(backup) => backup,
-        Err(problem) => return failed(problem.0),
-    };
-    let unchanged = match verify_additional_files(&backup) {
-        Ok(unchanged) => unchanged,
-        Err(problem) => return failed(problem.0),
+    let verified = StoredBackup::read(dir, &parse_backup_name(snapshot))
+        .and_then(|backup| Ok((verify_additional_files(&backup)?, backup)));
+    let (unchanged, backup) = match verified {
+        Ok(verified) => verified,
+        Err(problem) => {
+            let check = VerifyCheck::new(FILES, Some(false), problem.0, start);
+            return (Some(check), None);
+        }
     };
     let detail = format!("{} intact", counted(unchanged, "additional file"));
     let mut check = VerifyCheck::new(FILES, Some(true), detail, start);
