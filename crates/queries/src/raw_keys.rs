@@ -1,7 +1,7 @@
 //! Reads plain etcd keys: their state at a point in time, their differences and their changes.
 
 use crate::error::{QueryError, Result};
-use crate::local::sync_change_log::catch_up;
+use crate::local::catch_up;
 use crate::warning::{QueryWarning, WarningHandler};
 use disk::scratch_file::ScratchDir;
 use etcd_file::external_sort::{ExternalSorter, SortedRecords, descending};

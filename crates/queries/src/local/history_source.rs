@@ -1,7 +1,7 @@
-//! Opens a backup directory or a snapshot, and resolves object selectors against it.
+//! Opens a backup directory or a snapshot, brings its change log up to date, and resolves object
+//! selectors against it.
 
 use super::object_decoder::{ArchiveQueue, ObjectDecoder};
-use super::sync_change_log::catch_up;
 use crate::error::{QueryError, Result};
 use crate::local::detect_etcd_prefix::{
     check_other_roots, default_roots, detect_roots, display_root,
@@ -13,6 +13,7 @@ use kubernetes_objects::object_selection::{
     ALL, ObjectSelection, ResourceSelector, parse_resource_args, root_from_etcd_prefix,
 };
 use kubernetes_objects::{ResourceType, built_in_resources, stored};
+use repository::change_log::{ChangeLog, ChangeLogSyncOutcome, SYNC_TIMEOUT};
 use repository::directory::Repository;
 use state_view::{AccidentalDeletionVerdict, ChangeHistory, KeyScope, RequestedPoint, StateView};
 use std::cell::{OnceCell, RefCell};
@@ -250,4 +251,31 @@ impl LocalHistory {
             namespace: objects.namespace.clone(),
         })
     }
+}
+
+/// Asks the backup server to record the newest changes, unless the log already reaches `until`
+/// (`None` means now). If it cannot do that, reports a warning and returns it.
+pub(crate) fn catch_up(
+    repository: &Repository,
+    until: Option<Timestamp>,
+    warn: &WarningHandler,
+) -> Option<String> {
+    let log = ChangeLog::for_repository(repository);
+    let coverage = || log.coverage().ok().flatten();
+    let is_covered = |until| coverage().is_some_and(|coverage| until <= coverage.until);
+    if until.is_some_and(is_covered) {
+        return None;
+    }
+    let ChangeLogSyncOutcome::Unknown(problem) = log.request_sync(repository, SYNC_TIMEOUT) else {
+        return None;
+    };
+    let since = coverage().map_or_else(String::new, |coverage| {
+        format!(" since {}", text::time::format_local(coverage.until))
+    });
+    let warning = format!(
+        "warning: changes{since} may be missing because the change log could not be brought up \
+         to date: {problem}"
+    );
+    warn(QueryWarning::Outdated(warning.clone()));
+    Some(warning)
 }

@@ -6,15 +6,14 @@ mod diff;
 mod get;
 mod history_source;
 mod last_deletion_time;
-mod newest_events;
 mod object_decoder;
 mod object_history;
 mod object_versions;
 mod run_upgrade_check;
-pub(crate) mod sync_change_log;
 mod top;
 mod usage_tally;
 
+pub(crate) use history_source::catch_up;
 pub use history_source::{LocalHistory, LocalHistoryOptions};
 pub use run_upgrade_check::check_upgrade;
 

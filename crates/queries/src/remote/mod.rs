@@ -2,11 +2,11 @@
 
 mod backup_server_client;
 pub mod command;
-mod error;
 mod merge_histories;
 
-pub use backup_server_client::BackupServerClient;
-pub use error::{FailedNodeQuery, NodeQueryError, RemoteQueryError};
+pub use backup_server_client::{
+    BackupServerClient, FailedNodeQuery, NodeQueryError, RemoteQueryError,
+};
 
 use crate::query::{ClusterHistory, DiffQuery, GetQuery, LogQuery, ResultLineSink};
 use crate::result_line::{ResultLine, StorageUsageReport};

@@ -1,10 +1,6 @@
 //! Implements `kubectl lifeboat restore` and its `--undo`, using the user's own permissions.
-//!
-//! `selection` turns the arguments into queries, `server_history` and `fetched_objects` fetch the objects from the
-//! backup servers, and `plan_output` and `field_diff` print the plan.
 
 mod args;
-mod fetched_objects;
 mod field_diff;
 mod plan_output;
 mod selection;
@@ -15,7 +11,6 @@ use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::PointInTimeArgs;
 pub(crate) use args::Args;
 use args::OverwriteMode;
-use fetched_objects::FetchedObjects;
 use object_restore::cluster::{self, DynamicClient, RestorePlanRequest, ValidatedRestorePlan};
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, gitops_warnings};
 use plan_output::{print_event, qualified_name};
@@ -25,7 +20,7 @@ use selection::{
     is_partial_selection, missing_names, named_volumes, selected_namespace, split_by_name,
     with_dependencies,
 };
-use server_history::ServerHistory;
+use server_history::{FetchedObjects, ServerHistory};
 use std::path::Path;
 use text::error_chain::with_causes;
 

@@ -1,12 +1,18 @@
-//! Answers the history queries of a restore by asking the backup servers on the nodes.
+//! Answers the history queries of a restore by asking the backup servers on the nodes, and collects
+//! the objects from their responses.
 
-use super::fetched_objects::FetchedObjects;
+use jiff::Timestamp;
 use object_restore::cluster::{
     ObjectHistoryError, ObjectHistorySource, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
 };
+use object_restore::plan::ObjectId;
 use queries::remote::{BackupServerClient, command};
-use queries::result_line::ResultLine;
+use queries::result_line::{
+    ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
+};
 use queries::{GetQuery, LogQuery, ObjectSelector};
+use serde_json::Value;
+use std::collections::BTreeSet;
 
 pub(super) struct ServerHistory {
     pub(super) servers: BackupServerClient,
@@ -78,5 +84,82 @@ impl ObjectHistorySource for ServerHistory {
             ResultLine::Top(top) => top.database.as_ref()?.headroom_bytes(),
             _ => None,
         })
+    }
+}
+
+/// Objects as of a point in time.
+#[derive(Default)]
+pub(super) struct FetchedObjects {
+    pub(super) objects: Vec<Value>,
+    pub(super) at: Option<Timestamp>,
+    /// The revision at that time, if it belongs to the current incarnation.
+    pub(super) revision: Option<i64>,
+    /// Set if the objects may be older than requested.
+    pub(super) warning: Option<String>,
+    /// Messages about anything that could not be read.
+    pub(super) problems: Vec<String>,
+}
+
+impl FetchedObjects {
+    /// Merges responses. If an object appears in several, the first wins.
+    pub(super) fn merge(responses: Vec<FetchedObjects>) -> Self {
+        let mut merged = FetchedObjects::default();
+        let mut seen = BTreeSet::new();
+        for response in responses {
+            merged.at = merged.at.max(response.at);
+            merged.warning = merged.warning.or(response.warning);
+            merged.problems.extend(response.problems);
+            let objects = response.objects.into_iter();
+            let new = objects.filter(|object| seen.insert(ObjectId::from_object(object)));
+            merged.objects.extend(new);
+        }
+        merged
+    }
+
+    pub(super) fn from_lines(lines: Vec<ResultLine>) -> Self {
+        let mut fetched = FetchedObjects::default();
+        for line in lines {
+            match line {
+                ResultLine::AsOf {
+                    at,
+                    revision,
+                    incarnation,
+                    unrecorded,
+                    ..
+                } => {
+                    fetched.warning = unrecorded.as_deref().map(earlier_state_warning);
+                    fetched.at = at;
+                    fetched.revision = Some(revision).filter(|_| incarnation.is_none());
+                }
+                ResultLine::Object {
+                    object, unknown, ..
+                } => {
+                    if !unknown.is_empty() {
+                        let id = ObjectId::from_object(&object);
+                        fetched.problems.push(format!(
+                            "{id} has fields that this version of etcd-lifeboat does not \
+                             recognize; they will not be restored"
+                        ));
+                    }
+                    fetched.objects.push(object);
+                }
+                ResultLine::Unreadable { name, reason } => {
+                    let name = display_name(&name);
+                    fetched
+                        .problems
+                        .push(format!("cannot restore {name}: {reason}"));
+                }
+                ResultLine::Unsure { names, count } => {
+                    fetched.problems.push(unknown_state_message(&names, count))
+                }
+                ResultLine::Incomplete { of } => fetched.problems.push(incomplete_message(&of)),
+                ResultLine::Event(_)
+                | ResultLine::Gap { .. }
+                | ResultLine::Reach { .. }
+                | ResultLine::Top(_)
+                | ResultLine::UpgradeCheck(_) => {}
+            }
+        }
+        fetched
     }
 }
