@@ -1,13 +1,12 @@
 //! Detects a cluster's platform, node layout, operator namespace and API group.
 
 use crate::api_group::{OPENSHIFT_CONFIG, read_group};
-use crate::crd_compatibility::{CrdIncompatibilities, LegacyCrdState, is_served, read_legacy_crds};
+use crate::crd_compatibility::{LegacyCrdState, is_served, read_legacy_crds};
 use crate::error::none_if_forbidden;
-use crate::lenient_decode;
-use crate::lenient_decode::MaybeParsed;
+use crate::lenient_decode::{self, MaybeParsed};
 use crate::object_names::CONTROL_PLANE_ROLE_LABELS;
 use crate::operator_namespace;
-use crate::watch::watch_objects;
+use crate::watch::{named, watch_objects};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};
 use futures::StreamExt;
@@ -55,7 +54,9 @@ pub struct ClusterInfo {
     pub namespace: String,
     /// Whether the control plane, including etcd, is hosted outside this cluster.
     pub external: bool,
-    pub api_problems: CrdIncompatibilities,
+    /// Why no `EtcdBackup` can be written, if another component manages an incompatible CRD. If
+    /// `Backup` itself is affected, the operator uses our own group instead.
+    pub etcd_backup_problem: Option<String>,
     /// The API group of `Backup` and `EtcdBackup`.
     pub group: ApiGroup,
 }
@@ -75,14 +76,8 @@ async fn is_openshift(client: &Client) -> Result<bool, kube::Error> {
 
 pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Error> {
     let openshift = is_openshift(client).await?;
-    let (gates, infrastructure) = if openshift {
-        (
-            get_config_object(client, "FeatureGate", "cluster").await?,
-            get_config_object(client, "Infrastructure", "cluster").await?,
-        )
-    } else {
-        (None, None)
-    };
+    let gate = openshift && is_openshift_gate_on(client).await?;
+    let external = openshift && has_external_control_plane(client).await?;
     let node = control_plane_node(client).await?.unwrap_or_default();
     let info = node.status.and_then(|status| status.node_info);
     let info = info.unwrap_or_default();
@@ -91,12 +86,9 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
     } else {
         kubeadm_configuration(client).await?
     };
-    let (group, api_problems) = match read_group(client).await? {
-        ApiGroup::Lifeboat => (ApiGroup::Lifeboat, CrdIncompatibilities::default()),
-        ApiGroup::OpenShift => {
-            let gate = gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE));
-            choose_group(openshift, gate, read_legacy_crds(client).await?)
-        }
+    let (group, etcd_backup_problem) = match read_group(client).await? {
+        ApiGroup::Lifeboat => (ApiGroup::Lifeboat, None),
+        ApiGroup::OpenShift => choose_group(openshift, gate, read_legacy_crds(client).await?),
     };
     let labels = node.metadata.labels.unwrap_or_default();
     let (platform, layout) = detect_cluster_platform(&PlatformHints {
@@ -112,8 +104,8 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
         platform,
         layout,
         has_etcd_user: kubeadm.has_etcd_user,
-        external: infrastructure.is_some_and(|cluster| is_external(&cluster.data)),
-        api_problems,
+        external,
+        etcd_backup_problem,
         group,
         namespace: namespaces.namespace.into(),
     })
@@ -125,23 +117,27 @@ fn choose_group(
     openshift: bool,
     gate: bool,
     crds: [LegacyCrdState; 2],
-) -> (ApiGroup, CrdIncompatibilities) {
+) -> (ApiGroup, Option<String>) {
     let is_usable = crds.iter().all(|crd| *crd == LegacyCrdState::Usable);
     let [backup, request] = crds;
     if (openshift && (gate || !is_usable)) || matches!(backup, LegacyCrdState::Incompatible(_)) {
-        return (ApiGroup::Lifeboat, CrdIncompatibilities::default());
+        return (ApiGroup::Lifeboat, None);
     }
-    let etcd_backup = match request {
-        LegacyCrdState::Incompatible(problem) => Some(problem),
-        LegacyCrdState::Usable | LegacyCrdState::Missing => None,
-    };
-    (ApiGroup::OpenShift, CrdIncompatibilities { etcd_backup })
+    match request {
+        LegacyCrdState::Incompatible(problem) => (ApiGroup::OpenShift, Some(problem)),
+        LegacyCrdState::Usable | LegacyCrdState::Missing => (ApiGroup::OpenShift, None),
+    }
 }
 
 /// Returns whether OpenShift's own operator acts on the objects in the legacy groups.
 pub async fn is_openshift_gate_on(client: &Client) -> Result<bool, kube::Error> {
     let gates = get_config_object(client, "FeatureGate", "cluster").await?;
     Ok(gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE)))
+}
+
+async fn has_external_control_plane(client: &Client) -> Result<bool, kube::Error> {
+    let infrastructure = get_config_object(client, "Infrastructure", "cluster").await?;
+    Ok(infrastructure.is_some_and(|cluster| is_external(&cluster.data)))
 }
 
 /// Returns a control-plane node, or any node if none has a role label.
@@ -170,7 +166,6 @@ async fn kubeadm_configuration(client: &Client) -> Result<KubeadmEtcdSettings, k
 
 /// Waits until the cluster's properties differ from `initial`.
 pub async fn wait_for_change(client: &Client, initial: &ClusterInfo) {
-    let named = |name: &str| watcher::Config::default().fields(&format!("metadata.name={name}"));
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     // Changes to these CRDs can also change the active group.
     let watch = |name: String| {
@@ -184,9 +179,7 @@ pub async fn wait_for_change(client: &Client, initial: &ClusterInfo) {
     )
     .boxed();
     if initial.platform == Platform::OpenShift {
-        let kind = GroupVersionKind::gvk("config.openshift.io", "v1", "FeatureGate");
-        let resource = ApiResource::from_gvk(&kind);
-        let gates: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
+        let gates = config_api(client, "FeatureGate");
         let gates = watch_objects(gates, watcher::Config::default()).map(|event| event.is_ok());
         // Creating this CRD activates our own group if the legacy CRDs belong to OpenShift.
         let own = watch(ApiGroup::Lifeboat.crd_name::<Backup>());
@@ -236,14 +229,17 @@ fn is_external(infrastructure: &Value) -> bool {
     topology.and_then(Value::as_str) == Some("External")
 }
 
+fn config_api(client: &Client, kind: &str) -> Api<DynamicObject> {
+    let kind = GroupVersionKind::gvk("config.openshift.io", "v1", kind);
+    Api::all_with(client.clone(), &ApiResource::from_gvk(&kind))
+}
+
 async fn get_config_object(
     client: &Client,
     kind: &str,
     name: &str,
 ) -> Result<Option<DynamicObject>, kube::Error> {
-    let kind = GroupVersionKind::gvk("config.openshift.io", "v1", kind);
-    let objects: Api<DynamicObject> = Api::all_with(client.clone(), &ApiResource::from_gvk(&kind));
-    match objects.get_opt(name).await {
+    match config_api(client, kind).get_opt(name).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         other => other,
     }

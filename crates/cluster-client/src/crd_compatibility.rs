@@ -5,33 +5,23 @@
 //! changes.
 
 use crate::error::none_if_forbidden;
-use crate::legacy_crd_ownership::CrdOwnership;
+use crate::legacy_crd_ownership::{CrdOwnership, crd_names};
 use cluster_api::api_group::ApiGroup;
-use cluster_api::resources::{Backup, EtcdBackup, crds};
+use cluster_api::resources::crds;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps,
 };
 use kube::api::Api;
 use kube::{Client, ResourceExt};
 
-/// Returns the fields that we write, by CRD. Only CRDs in OpenShift's groups can be foreign.
-fn written_fields() -> [(String, &'static [&'static str]); 2] {
-    [
-        (
-            ApiGroup::OpenShift.crd_name::<Backup>(),
-            &[
-                "spec.etcd.schedule",
-                "spec.etcd.timeZone",
-                "spec.etcd.retentionPolicy.retentionType",
-                "spec.etcd.retentionPolicy.retentionNumber.maxNumberOfBackups",
-            ],
-        ),
-        (
-            ApiGroup::OpenShift.crd_name::<EtcdBackup>(),
-            &["spec.pvcName", "status.conditions", "status.backupJob.name"],
-        ),
-    ]
-}
+// The fields that we write, by CRD. Only CRDs in OpenShift's groups can be foreign.
+const BACKUP_FIELDS: &[&str] = &[
+    "spec.etcd.schedule",
+    "spec.etcd.timeZone",
+    "spec.etcd.retentionPolicy.retentionType",
+    "spec.etcd.retentionPolicy.retentionNumber.maxNumberOfBackups",
+];
+const REQUEST_FIELDS: &[&str] = &["spec.pvcName", "status.conditions", "status.backupJob.name"];
 
 /// Returns whether the API server serves a resource. Discovery needs no permissions.
 pub(crate) async fn is_served(
@@ -49,20 +39,6 @@ pub(crate) async fn is_served(
     }
 }
 
-/// Incompatibilities of CRDs that another component manages. If `Backup` itself is affected, the
-/// operator uses our own group instead.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CrdIncompatibilities {
-    /// Why no `EtcdBackup` can be written.
-    pub etcd_backup: Option<String>,
-}
-
-impl CrdIncompatibilities {
-    pub fn iter(&self) -> impl Iterator<Item = &String> {
-        self.etcd_backup.iter()
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LegacyCrdState {
     /// Also assumed if the user is not allowed to read the CRD.
@@ -77,7 +53,8 @@ pub(crate) enum LegacyCrdState {
 pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrdState; 2], kube::Error> {
     let api: Api<CustomResourceDefinition> = Api::all(client.clone());
     let mut states = [LegacyCrdState::Usable, LegacyCrdState::Usable];
-    for ((name, fields), state) in written_fields().into_iter().zip(&mut states) {
+    let names = crd_names(ApiGroup::OpenShift).into_iter();
+    for ((name, fields), state) in names.zip([BACKUP_FIELDS, REQUEST_FIELDS]).zip(&mut states) {
         let Some(found) = none_if_forbidden(api.get_opt(&name).await)? else {
             continue;
         };
@@ -96,8 +73,7 @@ pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrdState;
 
 /// Returns whether a `Backup` CRD, in either group, has the fields that we read.
 pub fn has_backup_fields(crd: &CustomResourceDefinition) -> bool {
-    let [(_, fields), _] = written_fields();
-    find_incompatibility(crd, fields).is_none()
+    find_incompatibility(crd, BACKUP_FIELDS).is_none()
 }
 
 /// Returns why a CRD cannot store these fields, if it cannot.
@@ -107,13 +83,13 @@ fn find_incompatibility(crd: &CustomResourceDefinition, fields: &[&str]) -> Opti
         .into_iter()
         .find(|own| own.name_any() == name)?;
     let version = own.spec.versions.first()?.name.clone();
-    let Some(schema) = schema(crd, &version) else {
+    let Some(served) = schema(crd, &version) else {
         return Some(format!("the CRD {name} does not serve version {version}"));
     };
-    let own = first_version_schema(&own)?;
+    let own = schema(&own, &version)?;
     let bad_field = fields.iter().find(|field| {
         let expected = field_schema(own, field).map(|schema| &schema.type_);
-        let actual = field_schema(schema, field);
+        let actual = field_schema(served, field);
         actual.is_none_or(|actual| {
             !preserves_unknown_fields(actual) && Some(&actual.type_) != expected
         })
@@ -130,10 +106,6 @@ fn schema<'d>(crd: &'d CustomResourceDefinition, version: &str) -> Option<&'d JS
     let mut versions = crd.spec.versions.iter();
     let version = versions.find(|candidate| candidate.name == version && candidate.served)?;
     version.schema.as_ref()?.open_api_v3_schema.as_ref()
-}
-
-fn first_version_schema(own: &CustomResourceDefinition) -> Option<&JSONSchemaProps> {
-    schema(own, &own.spec.versions.first()?.name)
 }
 
 fn field_schema<'s>(schema: &'s JSONSchemaProps, path: &str) -> Option<&'s JSONSchemaProps> {
@@ -156,7 +128,8 @@ mod tests {
     #[test]
     fn incompatibility_names_the_missing_field() {
         for own in crds(ApiGroup::OpenShift) {
-            for (name, fields) in written_fields() {
+            let names = crd_names(ApiGroup::OpenShift).into_iter();
+            for (name, fields) in names.zip([BACKUP_FIELDS, REQUEST_FIELDS]) {
                 if own.name_any() != name {
                     continue;
                 }

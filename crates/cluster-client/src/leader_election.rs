@@ -57,20 +57,20 @@ impl LeaderLease {
         identity: &str,
         group: ApiGroup,
     ) -> LeaderLease {
-        let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
+        let mut lease = LeaderLease {
+            leases: Api::namespaced(client.clone(), namespace),
+            identity: identity.into(),
+            group,
+            renewed: Mutex::new(None),
+        };
         // Clocks differ between machines, so measure locally how long the lease has been unchanged.
         let mut last_seen: Option<(String, Instant)> = None;
         loop {
             let started = Instant::now();
-            let acquiring = try_acquire(&leases, identity, group, &mut last_seen);
-            match with_timeout(RENEW_INTERVAL, acquiring).await {
+            match with_timeout(RENEW_INTERVAL, lease.try_acquire(&mut last_seen)).await {
                 Ok(Some(_)) => {
-                    return LeaderLease {
-                        leases,
-                        identity: identity.into(),
-                        group,
-                        renewed: Mutex::new(Some(started)),
-                    };
+                    lease.renewed = Mutex::new(Some(started));
+                    return lease;
                 }
                 Ok(None) => {}
                 Err(error) => {
@@ -98,14 +98,12 @@ impl LeaderLease {
             let started = Instant::now();
             let renewal = async {
                 if let Some(last) = last_written.take()
-                    && let Some(written) =
-                        write(&self.leases, &self.identity, self.group, Some(last)).await?
+                    && let Some(written) = self.write(&self.identity, Some(last)).await?
                 {
                     last_written = Some(written);
                     return Ok(true);
                 }
-                last_written =
-                    try_acquire(&self.leases, &self.identity, self.group, &mut last_seen).await?;
+                last_written = self.try_acquire(&mut last_seen).await?;
                 Ok::<_, kube::Error>(last_written.is_some())
             };
             let problem = match with_timeout(RENEW_INTERVAL, renewal).await {
@@ -139,24 +137,91 @@ impl LeaderLease {
             let found = self.leases.get_opt(NAME).await?;
             let is_own = |lease: &LeaseObject| holder(lease) == Some(&self.identity);
             match found.filter(is_own) {
-                Some(lease) => write(&self.leases, NO_HOLDER, self.group, Some(lease))
-                    .await
-                    .map(drop),
+                Some(lease) => self.write(NO_HOLDER, Some(lease)).await.map(drop),
                 None => Ok(()),
             }
         };
-        let problem = match with_timeout(RENEW_INTERVAL, release).await {
-            Ok(()) => {
-                tracing::info!("received a shutdown signal; released the lease");
-                return;
-            }
-            Err(error) => api_error_message(&error),
-        };
-        tracing::warn!(
-            "cannot release the lease on shutdown: {problem}; another replica can take over in {}s",
-            LEASE_DURATION.as_secs()
-        );
+        match with_timeout(RENEW_INTERVAL, release).await {
+            Ok(()) => tracing::info!("received a shutdown signal; released the lease"),
+            Err(error) => tracing::warn!(
+                "cannot release the lease on shutdown: {}; another replica can take over in {}s",
+                api_error_message(&error),
+                LEASE_DURATION.as_secs()
+            ),
+        }
     }
+
+    /// Takes or renews the lease if possible, and returns it.
+    async fn try_acquire(
+        &self,
+        last_seen: &mut Option<(String, Instant)>,
+    ) -> Result<Option<LeaseObject>, kube::Error> {
+        let Some(lease) = self.leases.get_opt(NAME).await? else {
+            return self.write(&self.identity, None).await;
+        };
+        let version = lease.metadata.resource_version.clone().unwrap_or_default();
+        let since = match last_seen {
+            Some((known, since)) if *known == version => *since,
+            _ => {
+                let now = Instant::now();
+                *last_seen = Some((version, now));
+                now
+            }
+        };
+        if lease_action(holder(&lease), &self.identity, since.elapsed()) == LeaseAction::Wait {
+            return Ok(None);
+        }
+        self.write(&self.identity, Some(lease)).await
+    }
+
+    /// Writes the lease with this holder: creates it, or replaces exactly the version `existing`. Returns
+    /// `None` if another replica won the race.
+    async fn write(
+        &self,
+        holder: &str,
+        existing: Option<LeaseObject>,
+    ) -> Result<Option<LeaseObject>, kube::Error> {
+        let now = Timestamp::now()
+            .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")
+            .to_string();
+        let (version, spec) = existing
+            .map(|existing| (existing.metadata.resource_version, existing.spec))
+            .unwrap_or_default();
+        let spec = spec.unwrap_or_default();
+        let is_renewal = spec.holder_identity.as_deref() == Some(holder);
+        let acquired = spec.acquire_time.filter(|_| is_renewal);
+        let transitions = spec.lease_transitions.unwrap_or_default();
+        let lease = json!({
+            "metadata": {
+                "name": NAME,
+                "resourceVersion": version,
+                "annotations": {GROUP_ANNOTATION: Backup::group(&self.group)},
+            },
+            "spec": {
+                "holderIdentity": holder,
+                "leaseDurationSeconds": LEASE_DURATION.as_secs(),
+                "renewTime": now,
+                "acquireTime": acquired.map_or(json!(now), |at| json!(at)),
+                "leaseTransitions": if is_renewal || version.is_none() || holder == NO_HOLDER { transitions } else { transitions.saturating_add(1) },
+            },
+        });
+        let lease = serde_json::from_value(lease).map_err(kube::Error::SerdeError)?;
+        let params = PostParams::default();
+        let written = match version {
+            Some(_) => self.leases.replace(NAME, &params, &lease).await,
+            None => self.leases.create(&params, &lease).await,
+        };
+        match written {
+            Ok(written) => Ok(Some(written)),
+            Err(kube::Error::Api(status)) if status.code == 409 => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+async fn read(client: &Client, namespace: &str) -> Result<Option<LeaseObject>, kube::Error> {
+    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
+    leases.get_opt(NAME).await
 }
 
 /// Returns when the lease was last renewed, by the holder's clock.
@@ -164,8 +229,7 @@ pub(crate) async fn renewed_at(
     client: &Client,
     namespace: &str,
 ) -> Result<Option<Timestamp>, kube::Error> {
-    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
-    let lease = leases.get_opt(NAME).await?;
+    let lease = read(client, namespace).await?;
     Ok(lease.and_then(|lease| Some(lease.spec?.renew_time?.0)))
 }
 
@@ -174,10 +238,9 @@ pub(crate) async fn renewed_by_holder_at(
     client: &Client,
     namespace: &str,
 ) -> Result<Option<Timestamp>, kube::Error> {
-    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
-    let spec = leases.get_opt(NAME).await?.and_then(|lease| lease.spec);
-    let held = spec.filter(|spec| spec.holder_identity.as_deref().unwrap_or_default() != NO_HOLDER);
-    Ok(held.and_then(|spec| Some(spec.renew_time?.0)))
+    let lease = read(client, namespace).await?;
+    let held = lease.filter(|lease| holder(lease).unwrap_or_default() != NO_HOLDER);
+    Ok(held.and_then(|lease| Some(lease.spec?.renew_time?.0)))
 }
 
 /// Returns the API group that the active operator uses for `Backup`s.
@@ -185,83 +248,12 @@ pub async fn read_active_group(
     client: &Client,
     namespace: &str,
 ) -> Result<Option<String>, kube::Error> {
-    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
-    let lease = leases.get_opt(NAME).await?;
+    let lease = read(client, namespace).await?;
     Ok(lease.and_then(|lease| lease.metadata.annotations?.remove(GROUP_ANNOTATION)))
 }
 
 fn holder(lease: &LeaseObject) -> Option<&str> {
     lease.spec.as_ref()?.holder_identity.as_deref()
-}
-
-/// Takes or renews the lease if possible, and returns it.
-async fn try_acquire(
-    leases: &Api<LeaseObject>,
-    identity: &str,
-    group: ApiGroup,
-    last_seen: &mut Option<(String, Instant)>,
-) -> Result<Option<LeaseObject>, kube::Error> {
-    let Some(lease) = leases.get_opt(NAME).await? else {
-        return write(leases, identity, group, None).await;
-    };
-    let version = lease.metadata.resource_version.clone().unwrap_or_default();
-    let since = match last_seen {
-        Some((known, since)) if *known == version => *since,
-        _ => {
-            let now = Instant::now();
-            *last_seen = Some((version, now));
-            now
-        }
-    };
-    if lease_action(holder(&lease), identity, since.elapsed()) == LeaseAction::Wait {
-        return Ok(None);
-    }
-    write(leases, identity, group, Some(lease)).await
-}
-
-/// Writes the lease with this holder: creates it, or replaces exactly the version `existing`. Returns
-/// `None` if another replica won the race.
-async fn write(
-    leases: &Api<LeaseObject>,
-    holder: &str,
-    group: ApiGroup,
-    existing: Option<LeaseObject>,
-) -> Result<Option<LeaseObject>, kube::Error> {
-    let now = Timestamp::now()
-        .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")
-        .to_string();
-    let (version, spec) = existing
-        .map(|existing| (existing.metadata.resource_version, existing.spec))
-        .unwrap_or_default();
-    let spec = spec.unwrap_or_default();
-    let is_renewal = spec.holder_identity.as_deref() == Some(holder);
-    let acquired = spec.acquire_time.filter(|_| is_renewal);
-    let transitions = spec.lease_transitions.unwrap_or_default();
-    let lease = json!({
-        "metadata": {
-            "name": NAME,
-            "resourceVersion": version,
-            "annotations": {GROUP_ANNOTATION: Backup::group(&group)},
-        },
-        "spec": {
-            "holderIdentity": holder,
-            "leaseDurationSeconds": LEASE_DURATION.as_secs(),
-            "renewTime": now,
-            "acquireTime": acquired.map_or(json!(now), |at| json!(at)),
-            "leaseTransitions": if is_renewal || version.is_none() || holder == NO_HOLDER { transitions } else { transitions.saturating_add(1) },
-        },
-    });
-    let lease = serde_json::from_value(lease).map_err(kube::Error::SerdeError)?;
-    let params = PostParams::default();
-    let written = match version {
-        Some(_) => leases.replace(NAME, &params, &lease).await,
-        None => leases.create(&params, &lease).await,
-    };
-    match written {
-        Ok(written) => Ok(Some(written)),
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 #[cfg(test)]

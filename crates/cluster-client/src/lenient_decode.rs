@@ -1,8 +1,9 @@
 //! Deserializes API objects leniently, so that one unparsable object does not fail a whole list.
 
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
-use kube::Resource;
 use kube::api::{Api, ListParams, ObjectMeta};
+use kube::{Client, Resource};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -121,6 +122,20 @@ where
         readable.extend(object.object);
     }
     Ok((readable, problems))
+}
+
+/// Returns the readable objects in a namespace.
+pub async fn list_in<K>(
+    client: &Client,
+    namespace: &str,
+    params: &ListParams,
+) -> Result<Vec<K>, kube::Error>
+where
+    K: Resource<DynamicType: Default, Scope = NamespaceResourceScope>,
+    K: DeserializeOwned + Clone + Debug,
+{
+    let api = Api::namespaced(client.clone(), namespace);
+    Ok(list(&api, params).await?.0)
 }
 
 /// Reads one object. Returns `None` if it does not exist or cannot be parsed.

@@ -1,13 +1,5 @@
 //! Accesses an installation through the Kubernetes API server, on behalf of the operator, the
 //! backup server and the kubectl plugin.
-//!
-//! - [`mod@connect`]: an API client in which every request has a timeout.
-//! - [`cluster_info`], [`api_group`], [`crd_compatibility`]: detect the platform and the installed CRDs.
-//! - [`object_names`]: the names of objects, labels and service accounts.
-//! - [`pods`]: finds backup server pods and runs commands in them.
-//! - [`status`]: conditions, events and the overview that `status` prints.
-//! - [`support_bundle`]: collects objects and logs for troubleshooting.
-//! - [`watch`], [`leader_election`]: watches and leader election.
 
 pub mod api_group;
 pub mod backup_request_result;
@@ -24,7 +16,6 @@ pub mod node_backup_times;
 pub mod object_names;
 pub mod operator_namespace;
 pub mod pods;
-pub mod pvc_check;
 pub mod status;
 pub mod support_bundle;
 pub mod watch;

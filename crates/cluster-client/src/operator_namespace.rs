@@ -12,9 +12,8 @@ use crate::object_names::{
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
-use kube::Client;
 use kube::api::Api;
-use kube::core::PartialObjectMeta;
+use kube::{Client, ResourceExt};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OperatorNamespaces {
@@ -46,16 +45,13 @@ pub(crate) async fn read(
     let installed = async |namespace| {
         let api: Api<Deployment> = Api::namespaced(client.clone(), namespace);
         let found = none_if_forbidden(api.get_metadata_opt(OPERATOR_APP).await)?;
-        Ok::<_, kube::Error>(found.flatten().and_then(installed_at))
+        let created = found.flatten().and_then(|found| found.creation_timestamp());
+        Ok::<_, kube::Error>(created.map(|time| time.0))
     };
     Ok(choose_active(
         installed(openshift_etcd).await?,
         installed(own).await?,
     ))
-}
-
-fn installed_at(deployment: PartialObjectMeta<Deployment>) -> Option<Timestamp> {
-    Some(deployment.metadata.creation_timestamp?.0)
 }
 
 fn choose_active(

@@ -9,7 +9,7 @@ use crate::object_names::{
 };
 use crate::status::overview;
 use cluster_api::api_group::ApiGroup;
-use cluster_api::resources;
+use cluster_api::resources::{self, Backup, EtcdBackup};
 use disk::durable_file;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -26,67 +26,33 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_LOG_LINES: i64 = 5000;
 const MAX_LOG_BYTES: i64 = 4 << 20;
 
-struct ResourceType {
-    group: &'static str,
-    version: &'static str,
-    kind: &'static str,
-    /// Whether to collect only from the operator's namespace.
-    in_namespace: bool,
-}
+/// A group, a version and a kind.
+type ResourceType = (&'static str, &'static str, &'static str);
 
-const fn cluster_wide(
-    group: &'static str,
-    version: &'static str,
-    kind: &'static str,
-) -> ResourceType {
-    ResourceType {
-        group,
-        version,
-        kind,
-        in_namespace: false,
-    }
-}
-
-const fn in_namespace(
-    group: &'static str,
-    version: &'static str,
-    kind: &'static str,
-) -> ResourceType {
-    ResourceType {
-        in_namespace: true,
-        ..cluster_wide(group, version, kind)
-    }
-}
-
-/// Returns the backup resource types in the API group that the cluster uses.
-const fn backup_resource_types(group: ApiGroup) -> [ResourceType; 2] {
-    let (backups, requests) = match group {
-        ApiGroup::Lifeboat => (ApiGroup::OWN, ApiGroup::OWN),
-        ApiGroup::OpenShift => ("config.openshift.io", "operator.openshift.io"),
-    };
-    [
-        cluster_wide(backups, "v1alpha1", "Backup"),
-        cluster_wide(requests, "v1alpha1", "EtcdBackup"),
-    ]
-}
-
-const RESOURCE_TYPES: [ResourceType; 15] = [
-    cluster_wide("lifeboat.etcd.io", "v1alpha1", "NodeBackup"),
-    cluster_wide("storage.k8s.io", "v1", "StorageClass"),
-    cluster_wide("", "v1", "Node"),
-    in_namespace("apps", "v1", "Deployment"),
-    in_namespace("apps", "v1", "DaemonSet"),
-    in_namespace("apps", "v1", "StatefulSet"),
-    in_namespace("batch", "v1", "CronJob"),
-    in_namespace("batch", "v1", "Job"),
-    in_namespace("", "v1", "Pod"),
-    in_namespace("", "v1", "PersistentVolumeClaim"),
-    in_namespace("", "v1", "ServiceAccount"),
-    in_namespace("coordination.k8s.io", "v1", "Lease"),
-    in_namespace("events.k8s.io", "v1", "Event"),
-    in_namespace("policy", "v1", "PodDisruptionBudget"),
-    in_namespace("networking.k8s.io", "v1", "NetworkPolicy"),
+const CLUSTER_TYPES: [ResourceType; 3] = [
+    ("lifeboat.etcd.io", "v1alpha1", "NodeBackup"),
+    ("storage.k8s.io", "v1", "StorageClass"),
+    ("", "v1", "Node"),
 ];
+/// These are collected only from the operator's namespace.
+const NAMESPACED_TYPES: [ResourceType; 12] = [
+    ("apps", "v1", "Deployment"),
+    ("apps", "v1", "DaemonSet"),
+    ("apps", "v1", "StatefulSet"),
+    ("batch", "v1", "CronJob"),
+    ("batch", "v1", "Job"),
+    ("", "v1", "Pod"),
+    ("", "v1", "PersistentVolumeClaim"),
+    ("", "v1", "ServiceAccount"),
+    ("coordination.k8s.io", "v1", "Lease"),
+    ("events.k8s.io", "v1", "Event"),
+    ("policy", "v1", "PodDisruptionBudget"),
+    ("networking.k8s.io", "v1", "NetworkPolicy"),
+];
+
+fn api_resource((group, version, kind): ResourceType) -> ApiResource {
+    ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum SupportBundleError {
@@ -161,6 +127,24 @@ impl SupportBundle {
         Ok(())
     }
 
+    /// Writes the redacted objects to `NAME.yaml`, unless there are none.
+    fn write_objects(
+        &mut self,
+        name: &str,
+        resource: &ApiResource,
+        objects: Vec<DynamicObject>,
+    ) -> Result<(), SupportBundleError> {
+        if objects.is_empty() {
+            return Ok(());
+        }
+        let mut text = String::new();
+        for object in objects {
+            text.push_str("---\n");
+            text.push_str(&serde_saphyr::to_string(&redacted(resource, object))?);
+        }
+        self.write(&format!("{name}.yaml"), &text)
+    }
+
     fn record_problem(
         &mut self,
         action: impl Into<String>,
@@ -198,79 +182,55 @@ async fn collect(
     // If the API group cannot be read, the objects cannot be listed either.
     let group = with_timeout(REQUEST_TIMEOUT, read_group(client)).await;
     let group = group.unwrap_or_default();
-    for resource_type in backup_resource_types(group).iter().chain(&RESOURCE_TYPES) {
-        for namespace in namespaces(resource_type) {
-            let (name, listed) = list(client, resource_type, namespace).await;
-            match listed {
-                Ok(list) if list.is_empty() => {}
-                Ok(list) => bundle.write(&format!("{name}.yaml"), &yaml(&list)?)?,
-                Err(cause) => bundle.record_problem(format!("list {name}"), cause),
-            }
+    let backup_types = [
+        ApiResource::erase::<Backup>(&group),
+        ApiResource::erase::<EtcdBackup>(&group),
+    ];
+    for resource in backup_types.iter().chain(&CLUSTER_TYPES.map(api_resource)) {
+        collect_objects(client, resource, None, bundle).await?;
+    }
+    let namespaces = [false, true].map(default_namespace);
+    for resource in NAMESPACED_TYPES.map(api_resource) {
+        // Events about cluster-scoped objects are recorded here.
+        let default = (resource.kind == "Event").then_some("default");
+        for namespace in namespaces.into_iter().chain(default) {
+            collect_objects(client, &resource, Some(namespace), bundle).await?;
         }
     }
     collect_crds(client, group, bundle).await?;
     let selector = format!("app in ({})", APP_LABELS.join(","));
-    for openshift in [false, true] {
-        collect_logs(
-            client,
-            default_namespace(openshift),
-            &selector,
-            None,
-            bundle,
-        )
-        .await?;
+    for namespace in namespaces {
+        collect_logs(client, namespace, &selector, None, bundle).await?;
     }
     let sidecar = Some(SERVER_CONTAINER);
     collect_logs(client, ETCD_POD_NAMESPACE, ETCD_POD_LABELS, sidecar, bundle).await
 }
 
-/// Returns the namespaces to search, or a single `None` for a cluster-scoped resource.
-fn namespaces(resource_type: &ResourceType) -> Vec<Option<&'static str>> {
-    if !resource_type.in_namespace {
-        return vec![None];
-    }
-    let mut namespaces = vec![
-        Some(default_namespace(false)),
-        Some(default_namespace(true)),
-    ];
-    if resource_type.kind == "Event" {
-        // Events about cluster-scoped objects are recorded here.
-        namespaces.push(Some("default"));
-    }
-    namespaces
-}
-
-async fn list(
+async fn collect_objects(
     client: &Client,
-    resource_type: &ResourceType,
+    resource: &ApiResource,
     namespace: Option<&str>,
-) -> (String, Result<Vec<Value>, BundleItemErrorCause>) {
-    let kind = GroupVersionKind::gvk(
-        resource_type.group,
-        resource_type.version,
-        resource_type.kind,
-    );
-    let resource = ApiResource::from_gvk(&kind);
-    let api: Api<DynamicObject> = match namespace {
-        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
-        None => Api::all_with(client.clone(), &resource),
+    bundle: &mut SupportBundle,
+) -> Result<(), SupportBundleError> {
+    let (api, name): (Api<DynamicObject>, _) = match namespace {
+        Some(namespace) => (
+            Api::namespaced_with(client.clone(), namespace, resource),
+            format!("{}-{namespace}", resource.plural),
+        ),
+        None => (
+            Api::all_with(client.clone(), resource),
+            resource.plural.clone(),
+        ),
     };
-    let name = match namespace {
-        Some(namespace) => format!("{}-{namespace}", resource.plural),
-        None => resource.plural.clone(),
-    };
-    let listed = match with_timeout(REQUEST_TIMEOUT, api.list(&ListParams::default())).await {
+    let mut objects = Vec::new();
+    match with_timeout(REQUEST_TIMEOUT, api.list(&ListParams::default())).await {
         // The CRD is not installed.
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-        Ok(list) => Ok(list
-            .items
-            .into_iter()
-            .filter(|object| is_ours(resource_type.kind, object))
-            .map(|object| redacted(&resource, resource_type.kind, object))
-            .collect()),
-    };
-    (name, listed)
+        Err(kube::Error::Api(status)) if status.code == 404 => {}
+        Err(error) => bundle.record_problem(format!("list {name}"), error),
+        Ok(list) => objects = list.items,
+    }
+    objects.retain(|object| is_ours(&resource.kind, object));
+    bundle.write_objects(&name, resource, objects)
 }
 
 /// Filters out unrelated objects, which share the namespace on OpenShift and in `default`.
@@ -310,12 +270,12 @@ fn has_label(object: &DynamicObject) -> bool {
 }
 
 /// Removes irrelevant and potentially sensitive fields.
-fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Value {
+fn redacted(resource: &ApiResource, mut object: DynamicObject) -> Value {
     object.metadata.managed_fields = None;
     let annotations = object.annotations_mut();
     // This annotation holds an unredacted copy of the object.
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
-    if kind == "Node" {
+    if resource.kind == "Node" {
         let kept = [
             "node-role.kubernetes.io/",
             "kubernetes.io/hostname",
@@ -333,7 +293,7 @@ fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Va
             },
         });
     }
-    if kind == "StorageClass" {
+    if resource.kind == "StorageClass" {
         // StorageClass parameters can contain passwords.
         redact_storage_class(&mut object);
     }
@@ -382,35 +342,21 @@ fn redact_env_values(value: &mut Value) {
     }
 }
 
-fn yaml(objects: &[Value]) -> Result<String, SupportBundleError> {
-    let mut text = String::new();
-    for object in objects {
-        text.push_str("---\n");
-        text.push_str(&serde_saphyr::to_string(object)?);
-    }
-    Ok(text)
-}
-
 async fn collect_crds(
     client: &Client,
     group: ApiGroup,
     bundle: &mut SupportBundle,
 ) -> Result<(), SupportBundleError> {
-    let kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
-    let resource = ApiResource::from_gvk(&kind);
+    let resource = api_resource(("apiextensions.k8s.io", "v1", "CustomResourceDefinition"));
     let api: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
     let mut crds = Vec::new();
     for name in resources::crds(group).map(|own| own.name_any()) {
         match api.get_opt(&name).await {
-            Ok(None) => {}
-            Ok(Some(object)) => crds.push(redacted(&resource, "CustomResourceDefinition", object)),
+            Ok(found) => crds.extend(found),
             Err(error) => bundle.record_problem(format!("read CRD {name}"), error),
         }
     }
-    if crds.is_empty() {
-        return Ok(());
-    }
-    bundle.write("customresourcedefinitions.yaml", &yaml(&crds)?)
+    bundle.write_objects("customresourcedefinitions", &resource, crds)
 }
 
 /// Collects the current and previous logs of the pods that match `labels`. `container` may be

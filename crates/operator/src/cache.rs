@@ -5,18 +5,17 @@ use crate::metrics_state::SharedMetricsState;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup, NodeBackup};
 use cluster_client::lenient_decode::MaybeParsed;
-use cluster_client::object_names::is_control_plane;
-use cluster_client::object_names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP};
+use cluster_client::object_names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP, is_control_plane};
 use cluster_client::watch::{WatchErrorLog, watch_objects};
 use futures::{Stream, StreamExt};
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
-use kube::runtime::WatchStreamExt;
 use kube::runtime::reflector::{self, ObjectRef, Store};
-use kube::runtime::watcher;
+use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, Resource, ResourceExt};
 use platform::rancher;
 use serde::de::DeserializeOwned;
@@ -62,9 +61,6 @@ impl Cache {
         tasks: &mut JoinSet<()>,
     ) -> Arc<Cache> {
         let changes = watch::Sender::new(0);
-        let apps = |apps: &[&str]| {
-            watcher::Config::default().labels(&format!("app in ({})", apps.join(",")))
-        };
         let all = watcher::Config::default;
         let mut starter = WatchStarter {
             changes: &changes,
@@ -79,29 +75,14 @@ impl Cache {
                 watch_objects(Api::all(client.clone()), all()),
                 always_changed,
             ),
-            daemon_sets: starter.watch(
-                Api::namespaced(client.clone(), namespace),
-                apps(&[SERVER_APP]),
-            ),
-            pods: starter.watch(
-                Api::namespaced(client.clone(), namespace),
-                apps(&[SERVER_APP, JOB_APP, VOLUME_APP]),
-            ),
+            daemon_sets: starter.watch_apps(client, namespace, &[SERVER_APP]),
+            pods: starter.watch_apps(client, namespace, &[SERVER_APP, JOB_APP, VOLUME_APP]),
             backups: starter.watch(Api::all_with(client.clone(), &group), all()),
             requests: starter.watch(Api::all_with(client.clone(), &group), all()),
-            jobs: starter.watch(
-                Api::namespaced(client.clone(), namespace),
-                apps(&[CRON_APP, JOB_APP]),
-            ),
-            cron_jobs: starter.watch(
-                Api::namespaced(client.clone(), namespace),
-                apps(&[CRON_APP]),
-            ),
+            jobs: starter.watch_apps(client, namespace, &[CRON_APP, JOB_APP]),
+            cron_jobs: starter.watch_apps(client, namespace, &[CRON_APP]),
             pvcs: starter.watch(Api::namespaced(client.clone(), namespace), all()),
-            volume_sets: starter.watch(
-                Api::namespaced(client.clone(), namespace),
-                apps(&[VOLUME_APP]),
-            ),
+            volume_sets: starter.watch_apps(client, namespace, &[VOLUME_APP]),
             changes,
             configuration_is_ready: watch::Sender::new(false),
             is_ready: watch::Sender::new(false),
@@ -137,6 +118,10 @@ impl Cache {
         let _ = self.pods.wait_until_ready().await;
         let _ = self.node_backups.wait_until_ready().await;
         self.is_ready.send_replace(true);
+    }
+
+    pub(crate) fn backup(&self, name: &str) -> Option<Arc<Backup>> {
+        self.backups.get(&ObjectRef::new(name))
     }
 
     pub(crate) fn control_plane(&self) -> Vec<Arc<PartialObjectMeta<Node>>> {
@@ -208,27 +193,16 @@ impl<K> Watched for K where
 {
 }
 
-trait WatchEventStream<K>:
-    Stream<Item = Result<watcher::Event<K>, watcher::Error>> + Send + 'static
-{
-}
-
-impl<K, S> WatchEventStream<K> for S where
-    S: Stream<Item = Result<watcher::Event<K>, watcher::Error>> + Send + 'static
-{
-}
+type WatchResult<K> = Result<watcher::Event<MaybeParsed<K>>, watcher::Error>;
 
 /// Drops and reports objects that failed to deserialize.
 fn filter_readable<K: Watched>(
     event: watcher::Event<MaybeParsed<K>>,
     state: &SharedMetricsState,
 ) -> Option<watcher::Event<K>> {
+    let kind = K::kind(&K::DynamicType::default()).into_owned();
     let read_object = |object: MaybeParsed<K>| {
-        state.set_readable(
-            &K::kind(&K::DynamicType::default()),
-            &object.name_any(),
-            object.problem(),
-        );
+        state.set_readable(&kind, &object.name_any(), object.problem());
         object.object.ok()
     };
     Some(match event {
@@ -237,8 +211,7 @@ fn filter_readable<K: Watched>(
         watcher::Event::InitDone => watcher::Event::InitDone,
         watcher::Event::Apply(object) => watcher::Event::Apply(read_object(object)?),
         watcher::Event::Delete(object) => {
-            let dynamic_type = K::DynamicType::default();
-            state.set_readable(&K::kind(&dynamic_type), &object.name_any(), None);
+            state.set_readable(&kind, &object.name_any(), None);
             watcher::Event::Delete(object.object.ok()?)
         }
     })
@@ -259,7 +232,7 @@ impl WatchStarter<'_> {
     /// the controllers.
     fn start_watch<K: Watched>(
         &mut self,
-        stream: impl WatchEventStream<MaybeParsed<K>>,
+        stream: impl Stream<Item = WatchResult<K>> + Send + 'static,
         is_change: fn(&K, &K) -> bool,
     ) -> Store<K> {
         let (store, mut writer) = reflector::store();
@@ -268,16 +241,11 @@ impl WatchStarter<'_> {
         let errors = WatchErrorLog::default();
         let state = self.state.clone();
         self.tasks.spawn(async move {
-            let readable = stream.filter_map(move |event| {
-                let event = event
-                    .map(|event| filter_readable(event, &state))
-                    .transpose();
-                std::future::ready(event)
-            });
-            let mut events = readable.boxed();
+            let mut events = stream.boxed();
             while let Some(event) = events.next().await {
-                let event = match event {
-                    Ok(event) => event,
+                let event = match event.map(|event| filter_readable(event, &state)) {
+                    Ok(Some(event)) => event,
+                    Ok(None) => continue,
                     Err(error) => {
                         errors.report(&error);
                         continue;
@@ -309,7 +277,7 @@ impl WatchStarter<'_> {
     /// updates do not wake them.
     fn watch_nodes(
         &mut self,
-        stream: impl WatchEventStream<MaybeParsed<PartialObjectMeta<Node>>>,
+        stream: impl Stream<Item = WatchResult<PartialObjectMeta<Node>>> + Send + 'static,
     ) -> Store<PartialObjectMeta<Node>> {
         let reduced = stream.modify(|node| {
             let metadata = node.meta_mut();
@@ -322,6 +290,15 @@ impl WatchStarter<'_> {
         self.start_watch(reduced, |before, current| {
             before.metadata != current.metadata
         })
+    }
+
+    /// Caches the objects in a namespace that have one of these `app` labels.
+    fn watch_apps<K>(&mut self, client: &Client, namespace: &str, apps: &[&str]) -> Store<K>
+    where
+        K: Watched<Scope = NamespaceResourceScope>,
+    {
+        let config = watcher::Config::default().labels(&format!("app in ({})", apps.join(",")));
+        self.watch(Api::namespaced(client.clone(), namespace), config)
     }
 
     /// Caches objects without `managedFields`, which would take half of the memory.

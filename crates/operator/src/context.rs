@@ -5,23 +5,25 @@ use crate::metrics_state::SharedMetricsState;
 use crate::options::OperatorOptions;
 use cluster_api::conditions::ConditionType;
 use cluster_api::resources::Backup;
+use cluster_client::api_error_message;
 use cluster_client::cluster_info::ClusterInfo;
 use cluster_client::error::ignore_not_found;
 use cluster_client::host_mounts::PodHostAccess;
 use cluster_client::leader_election::LeaderLease;
+use cluster_client::lenient_decode::MaybeParsed;
 use cluster_client::object_names::{FIELD_MANAGER, STATE_CONFIG_MAP};
 use cluster_client::status::conditions::{ConditionUpdate, find_condition};
 use cluster_client::status::events::EventPublisher;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::{Client, Resource, ResourceExt};
 use platform::NodeFileLayout;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::collections::HashMap;
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -76,6 +78,36 @@ impl Context {
         PodHostAccess::new(layout, label.is_some(), has_etcd_user)
     }
 
+    /// Returns the API for a resource in the operator's namespace.
+    pub(crate) fn namespaced<K>(&self) -> Api<K>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType: Default>,
+    {
+        Api::namespaced(self.client.clone(), &self.cluster.namespace)
+    }
+
+    /// Returns a message if the PersistentVolumeClaim that `field` names does not exist.
+    pub(crate) async fn missing_pvc(
+        &self,
+        field: &str,
+        name: &str,
+    ) -> Result<Option<String>, kube::Error> {
+        let claims: Api<MaybeParsed<PersistentVolumeClaim>> = self.namespaced();
+        let namespace = &self.cluster.namespace;
+        Ok(claims.get_opt(name).await?.is_none().then(|| {
+            format!(
+                "{field}: PersistentVolumeClaim {name:?} not found in namespace {namespace}. \
+                 Create it, or remove pvcName to store backups on the nodes' local disks"
+            )
+        }))
+    }
+
+    /// Logs and counts the failure of a controller.
+    pub(crate) fn report_error(&self, controller: &'static str, error: &kube::Error) {
+        tracing::warn!("controller {controller}: {}", api_error_message(error));
+        self.state.count_error(controller);
+    }
+
     /// Sends a write request if this replica holds the lease. All writes use this function.
     pub(crate) async fn write<T>(
         &self,
@@ -93,14 +125,14 @@ impl Context {
     /// Applies an object in the operator's namespace.
     pub(crate) async fn apply<K>(&self, object: &K) -> Result<(), kube::Error>
     where
-        K: Resource<Scope = k8s_openapi::NamespaceResourceScope>
+        K: Resource<Scope = NamespaceResourceScope>
             + Clone
             + std::fmt::Debug
             + Serialize
             + serde::de::DeserializeOwned,
         K::DynamicType: Default,
     {
-        let api: Api<K> = Api::namespaced(self.client.clone(), &self.cluster.namespace);
+        let api: Api<K> = self.namespaced();
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let patch = Patch::Apply(object);
         let name = object.name_any();
@@ -128,7 +160,7 @@ impl Context {
 
     /// Applies the keys that `manager` owns in the operator's state ConfigMap.
     pub(crate) async fn apply_state(&self, manager: &str, data: Value) -> Result<(), kube::Error> {
-        let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), &self.cluster.namespace);
+        let maps: Api<ConfigMap> = self.namespaced();
         let patch = Patch::Apply(json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
@@ -163,17 +195,6 @@ impl Context {
         let condition = update.to_condition(before, generation, Timestamp::now());
         let mut status = extra.values;
         status.insert("conditions".into(), json!([condition]));
-        self.patch_backup_status(&backup.name_any(), manager, &condition.type_, status)
-            .await
-    }
-
-    async fn patch_backup_status(
-        &self,
-        name: &str,
-        manager: &str,
-        condition: &str,
-        status: Map<String, Value>,
-    ) -> Result<(), kube::Error> {
         if self.conditions_unsupported.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -186,12 +207,12 @@ impl Context {
             "status": status,
         }));
         let written = self
-            .write(backups.patch_status(name, &params, &patch))
+            .write(backups.patch_status(&backup.name_any(), &params, &patch))
             .await;
         if let Ok(written) = &written {
             let status = written.status.iter();
             let mut conditions = status.flat_map(|status| &status.conditions);
-            if !conditions.any(|kept| kept.type_ == condition) {
+            if !conditions.any(|kept| kept.type_ == condition.type_) {
                 self.conditions_unsupported.store(true, Ordering::Relaxed);
             }
         }
@@ -229,6 +250,14 @@ impl Context {
             tracing::info!(object = object.name, reason = reason.name(), "{message}");
             self.events.normal(object, *reason, message).await;
         }
+    }
+}
+
+/// Returns the parameters for a create or replace request by this field manager.
+pub(crate) fn post_as(manager: &str) -> PostParams {
+    PostParams {
+        field_manager: Some(manager.into()),
+        ..PostParams::default()
     }
 }
 

@@ -7,15 +7,6 @@
 //! writing. Object names are derived from the request, so a retry never creates a duplicate. A CRD
 //! that other software installed is checked for compatibility but never modified, and each
 //! `Backup`'s settings are saved in a ConfigMap in case that CRD is replaced or removed.
-//!
-//! - [`run`]: waits for the cluster and the Lease, then runs the controllers.
-//! - `cache`: watches the cluster's objects.
-//! - `controllers`: the controllers and their pure planning functions.
-//! - `workloads`: builds DaemonSets, CronJobs, Jobs and StatefulSets.
-//! - [`install`]: manifests, CRDs, admission policies and alerts.
-//! - [`request_backup`]: on-demand backups.
-//! - [`export`]: downloads a backup from a node or its volume.
-//! - `volume_reader_pod`: reads the backup volume of a lost node.
 
 mod cache;
 mod context;
@@ -28,5 +19,4 @@ pub mod metrics_state;
 pub mod options;
 pub mod request_backup;
 pub mod run;
-mod volume_reader_pod;
 mod workloads;

@@ -10,11 +10,9 @@ use crate::install::crds;
 use crate::metrics_state::SharedMetricsState;
 use crate::options::{self, OperatorOptions};
 use cluster_api::api_group::ApiGroup;
-use cluster_client::api_error_message;
-use cluster_client::cluster_info;
-use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::cluster_info::{self, ClusterInfo};
 use cluster_client::leader_election::LeaderLease;
-use cluster_client::operator_namespace;
+use cluster_client::{api_error_message, operator_namespace};
 use kube::Client;
 use platform::Platform;
 use std::future::{Future, pending};
@@ -99,15 +97,17 @@ pub async fn run(
     }
 }
 
+async fn read_cluster(client: &Client) -> ClusterInfo {
+    let read = || cluster_info::read_cluster_info(client);
+    retry_until_success("read the cluster configuration", read).await
+}
+
 /// Reads the cluster's properties, first waiting until any operator that is active in another
 /// namespace has been uninstalled.
 async fn wait_until_active_installation(client: &Client) -> ClusterInfo {
     let mut is_reported = false;
     loop {
-        let cluster = retry_until_success("read the cluster configuration", || {
-            cluster_info::read_cluster_info(client)
-        })
-        .await;
+        let cluster = read_cluster(client).await;
         // In a pod, this is the pod's namespace.
         let own = client.default_namespace();
         if cluster.platform != Platform::OpenShift
@@ -147,8 +147,7 @@ async fn wait_for_lease(
         LeaderLease::acquire(client, &cluster.namespace, &options.identity, cluster.group).await;
     // Acquiring the lease may have taken days, and stale information must not decide which CRDs are
     // created.
-    let read = || cluster_info::read_cluster_info(client);
-    if retry_until_success("read the cluster configuration", read).await == cluster {
+    if read_cluster(client).await == cluster {
         Ok((cluster, Arc::new(lease)))
     } else {
         Err(OperatorError::ClusterChanged)
@@ -190,7 +189,7 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     if enabled.contains(options::PERIODIC_BACKUP) {
         tasks.spawn(periodic_backup::run(context.clone(), cache.clone()));
     }
-    let supports_requests = context.cluster.api_problems.etcd_backup.is_none();
+    let supports_requests = context.cluster.etcd_backup_problem.is_none();
     if supports_requests && enabled.contains(options::ETCD_BACKUP) {
         tasks.spawn(etcd_backup::run(context.clone(), cache.clone()));
     }
@@ -202,9 +201,6 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     }
     if evaluates {
         tasks.spawn(freshness::run(context.clone(), cache));
-    }
-    if tasks.is_empty() {
-        return pending().await;
     }
     // Controllers never finish normally, and a panicked watch would leave them with a stale cache.
     tokio::select! {

@@ -1,7 +1,6 @@
 //! Places or releases a hold on a node's backup by running `hold` in its backup server's pod.
 
-use crate::pods::exec;
-use crate::pods::exec::{BackupOnNode, ExecError, RESPONSE_TIMEOUT};
+use crate::pods::exec::{self, BackupOnNode, ExecError, RESPONSE_TIMEOUT};
 use kube::Client;
 use tokio::io::AsyncReadExt;
 use tokio::time::error::Elapsed;

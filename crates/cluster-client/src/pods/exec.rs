@@ -4,8 +4,7 @@
 use crate::error::{ApiError, api_error_message};
 use crate::object_names::HOST_BACKUP_DIR;
 use crate::pods::remote_process::RemoteProcess;
-use crate::pods::server_lookup;
-use crate::pods::server_lookup::ServerPod;
+use crate::pods::server_lookup::{self, ServerPod};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;

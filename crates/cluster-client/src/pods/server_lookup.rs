@@ -4,13 +4,11 @@
 //! namespace and belong to one of the operator's DaemonSets.
 
 use crate::cluster_info::read_namespace;
-use crate::error::ApiError;
-use crate::lenient_decode;
-use crate::lenient_decode::MaybeParsed;
-use crate::object_names::volume_set_name;
+use crate::error::{ApiError, none_if_forbidden};
+use crate::lenient_decode::{self, MaybeParsed};
 use crate::object_names::{
     ETCD_POD_LABELS, ETCD_POD_NAMESPACE, SERVER_APP, SERVER_CONTAINER,
-    SERVER_CONTAINER_ON_OPENSHIFT, SERVER_DAEMON_SET, VOLUME_CONTAINER,
+    SERVER_CONTAINER_ON_OPENSHIFT, SERVER_DAEMON_SET, VOLUME_CONTAINER, volume_set_name,
 };
 use cluster_api::resources::NodeBackup;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -28,9 +26,20 @@ pub struct ServerPod {
     pub container: &'static str,
 }
 
+/// Selects the backup servers' DaemonSets and pods.
+pub fn server_selector() -> ListParams {
+    ListParams::default().labels(&format!("app={SERVER_APP}"))
+}
+
+/// Returns the image that a DaemonSet of backup servers runs.
+pub fn server_image(set: &DaemonSet) -> Option<String> {
+    let pod = set.spec.as_ref()?.template.spec.as_ref()?;
+    pod.containers.first()?.image.clone()
+}
+
 /// Finds the running backup server on a node.
 pub async fn find_server_pod(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
-    let params = ListParams::default().labels(&format!("app={SERVER_APP}"));
+    let params = server_selector();
     let namespace = read_namespace(client)
         .await
         .map_err(|error| ApiError::new("determine the operator's namespace", &error))?;
@@ -39,8 +48,7 @@ pub async fn find_server_pod(client: &Client, node: &str) -> Result<Option<Serve
             ApiError::new(&format!("list {kind} in namespace {namespace}"), &error)
         }
     };
-    let sets: Api<MaybeParsed<DaemonSet>> = Api::namespaced(client.clone(), namespace);
-    let (sets, _) = lenient_decode::list(&sets, &params)
+    let sets: Vec<DaemonSet> = lenient_decode::list_in(client, namespace, &params)
         .await
         .map_err(failed("backup server DaemonSets"))?;
     let owners: Vec<_> = sets
@@ -48,8 +56,7 @@ pub async fn find_server_pod(client: &Client, node: &str) -> Result<Option<Serve
         .filter(|set| set.name_any().starts_with(SERVER_DAEMON_SET))
         .filter_map(ResourceExt::uid)
         .collect();
-    let pods: Api<MaybeParsed<Pod>> = Api::namespaced(client.clone(), namespace);
-    let (pods, _) = lenient_decode::list(&pods, &params)
+    let pods: Vec<Pod> = lenient_decode::list_in(client, namespace, &params)
         .await
         .map_err(failed("backup server pods"))?;
     if let Some(pod) = pods
@@ -76,17 +83,11 @@ fn server_container(pod: &Pod) -> &'static str {
 
 /// Finds the sidecar in a node's etcd static pod. Returns `None` if listing pods is forbidden.
 async fn find_sidecar(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
-    let pods: Api<MaybeParsed<Pod>> = Api::namespaced(client.clone(), ETCD_POD_NAMESPACE);
     let params = ListParams::default().labels(ETCD_POD_LABELS);
-    let pods = match lenient_decode::list(&pods, &params).await {
-        Ok((pods, _)) => pods,
-        Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
-        Err(error) => {
-            let action = format!("list etcd pods in namespace {ETCD_POD_NAMESPACE}");
-            return Err(ApiError::new(&action, &error));
-        }
-    };
-    let found = pods.iter().find(|pod| has_sidecar(pod, node));
+    let listed = lenient_decode::list_in::<Pod>(client, ETCD_POD_NAMESPACE, &params).await;
+    let action = format!("list etcd pods in namespace {ETCD_POD_NAMESPACE}");
+    let pods = none_if_forbidden(listed).map_err(|error| ApiError::new(&action, &error))?;
+    let found = pods.iter().flatten().find(|pod| has_sidecar(pod, node));
     Ok(found.map(|pod| ServerPod {
         namespace: ETCD_POD_NAMESPACE.into(),
         name: pod.name_any(),

@@ -21,6 +21,15 @@ pub fn find_condition<'c>(
 }
 
 impl ConditionUpdate {
+    pub fn new(type_: ConditionType, is_true: bool, reason: StatusReason, message: String) -> Self {
+        ConditionUpdate {
+            type_,
+            is_true,
+            reason,
+            message,
+        }
+    }
+
     /// Builds the condition, keeping the transition time if the status is unchanged.
     pub fn to_condition(
         &self,

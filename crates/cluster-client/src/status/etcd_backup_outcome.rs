@@ -57,29 +57,17 @@ pub fn conditions_for_outcome(
     generation: Option<i64>,
 ) -> Vec<Condition> {
     let now = Timestamp::now();
-    let type_ = outcome.reason().name();
-    let newest = ConditionUpdate {
-        type_: ConditionType::Outcome(outcome.reason()),
-        is_true: true,
-        reason: outcome.reason(),
-        message: message.into(),
-    };
-    let old = before.iter().filter(|condition| condition.type_ != type_);
-    let mut updated: Vec<_> = old
-        .map(|condition| {
-            let cleared = Condition {
-                status: "False".into(),
-                ..condition.clone()
-            };
-            if condition.status == "False" {
-                return cleared;
-            }
-            Condition {
-                last_transition_time: Time(now),
-                ..cleared
-            }
-        })
-        .collect();
+    let reason = outcome.reason();
+    let type_ = reason.name();
+    let newest = ConditionUpdate::new(ConditionType::Outcome(reason), true, reason, message.into());
+    let mut updated = before.to_vec();
+    updated.retain(|condition| condition.type_ != type_);
+    for condition in &mut updated {
+        if condition.status != "False" {
+            condition.status = "False".into();
+            condition.last_transition_time = Time(now);
+        }
+    }
     let previous = conditions::find_condition(before, type_);
     updated.push(newest.to_condition(previous, generation, now));
     updated

@@ -1,8 +1,4 @@
 //! Writes and reads the status of an installation.
-//!
-//! - [`conditions`], [`events`], [`etcd_backup_outcome`]: status conditions and Kubernetes Events.
-//! - [`overview`], [`etcd_write_check`]: the data that `status` prints.
-//! - [`runbook`]: the data for the printable runbook.
 
 pub mod conditions;
 pub mod etcd_backup_outcome;

@@ -1,17 +1,13 @@
 //! Builds a per-node overview of a cluster's backups from its `NodeBackup`s and `Backup`s.
 
 use crate::api_group::{list_ignored_objects, read_group};
-use crate::cluster_info;
-use crate::cluster_info::ClusterInfo;
-use crate::crd_compatibility::CrdIncompatibilities;
+use crate::cluster_info::{self, ClusterInfo};
 use crate::error::none_if_forbidden;
 use crate::leader_election;
 use crate::legacy_crd_ownership;
-use crate::lenient_decode;
-use crate::lenient_decode::MaybeParsed;
+use crate::lenient_decode::{self, MaybeParsed};
 use crate::node_backup_times::{creation_time, estimate_newest_seen_at};
-use crate::object_names::is_control_plane;
-use crate::object_names::{OPERATOR_APP, SERVER_APP};
+use crate::object_names::{OPERATOR_APP, SERVER_APP, is_control_plane};
 use crate::operator_namespace;
 use crate::pods::failure_diagnosis::{
     event_time, fill_waiting_messages, server_problem, with_remedy,
@@ -37,7 +33,7 @@ use kube::{Client, ResourceExt};
 use platform::Platform;
 use policy::schedule::cron::Schedule;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Reported here because the operator cannot run without a control-plane node either.
@@ -150,14 +146,13 @@ struct OverviewInputs {
     pod_rejection: Option<String>,
     /// Messages about unreadable or ignored objects.
     unreadable: Vec<String>,
-    api_problems: CrdIncompatibilities,
+    etcd_backup_problem: Option<String>,
 }
 
 async fn read_objects(
     client: &Client,
     info: Option<ClusterInfo>,
 ) -> Result<OverviewInputs, kube::Error> {
-    let api_problems = info.as_ref().map(|info| info.api_problems.clone());
     let (operator, pod_rejection) = match &info {
         Some(info) => (
             read_operator(client, &info.namespace).await?,
@@ -205,7 +200,7 @@ async fn read_objects(
         operator,
         pod_rejection,
         unreadable,
-        api_problems: api_problems.unwrap_or_default(),
+        etcd_backup_problem: info.and_then(|info| info.etcd_backup_problem),
     })
 }
 
@@ -230,10 +225,8 @@ async fn last_pod_rejection(
     client: &Client,
     namespace: &str,
 ) -> Result<Option<String>, kube::Error> {
-    let events: Api<MaybeParsed<Event>> = Api::namespaced(client.clone(), namespace);
-    let selector = "involvedObject.kind=DaemonSet,reason=FailedCreate";
-    let listed = lenient_decode::list(&events, &ListParams::default().fields(selector)).await;
-    let events = none_if_forbidden(listed)?.map(|(events, _)| events);
+    let params = ListParams::default().fields("involvedObject.kind=DaemonSet,reason=FailedCreate");
+    let events = none_if_forbidden(lenient_decode::list_in(client, namespace, &params).await)?;
     let newest = events.into_iter().flatten().max_by_key(event_time);
     Ok(newest.and_then(|event| event.message.clone()))
 }
@@ -262,26 +255,18 @@ impl OverviewInputs {
                     .into(),
             );
         }
-        let offsite_statuses = || nodes.iter().filter_map(|row| row.offsite.as_ref());
-        let stale = nodes.iter().filter_map(|row| {
-            let offsite = row.offsite.as_ref()?;
-            warnings::stale_problem(&row.node, offsite, now)
-        });
-        problems.extend(stale);
-        let lost = nodes.iter().filter_map(|row| {
-            let offsite = row.offsite.as_ref()?;
-            Some([
-                warnings::unrestorable_warning(&row.node, offsite),
-                warnings::duplicate_uploader_warning(&row.node, offsite),
-            ])
-        });
+        let mut warnings = Vec::new();
+        for row in &nodes {
+            if let Some(offsite) = &row.offsite {
+                problems.extend(warnings::stale_problem(&row.node, offsite, now));
+                warnings.extend(warnings::unrestorable_warning(&row.node, offsite));
+                warnings.extend(warnings::duplicate_uploader_warning(&row.node, offsite));
+            }
+        }
+        let offsite = nodes.iter().filter_map(|row| row.offsite.as_ref());
+        warnings.extend(warnings::untested_key_warning(offsite, now));
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
-        let warnings = lost
-            .flatten()
-            .flatten()
-            .chain(warnings::untested_key_warning(offsite_statuses(), now))
-            .chain(warnings::blocked_upgrade_warning(upgrades, now))
-            .collect();
+        warnings.extend(warnings::blocked_upgrade_warning(upgrades, now));
         ClusterOverview {
             ok: problems.is_empty() && nodes.iter().all(|row| row.state != "stale"),
             problems,
@@ -294,7 +279,7 @@ impl OverviewInputs {
     fn problems(&self, now: Timestamp) -> Vec<String> {
         let mut problems = condition_problems(&self.backups);
         problems.extend(self.unreadable.iter().cloned());
-        problems.extend(self.api_problems.iter().cloned());
+        problems.extend(self.etcd_backup_problem.clone());
         match self.default_backup() {
             Some(backup) => problems.extend(outdated_evaluation(backup, now)),
             // The operator creates it when it first runs.
@@ -378,20 +363,16 @@ fn condition_problems(backups: &[Backup]) -> Vec<String> {
     for backup in backups {
         let name = backup.name_any();
         let conditions = backup.status.iter().flat_map(|status| &status.conditions);
-        problems.extend(
-            conditions
-                .filter(|condition| condition.status == "True")
-                .filter(|condition| {
-                    condition.reason != StatusReason::BackupsStale.name() || name != DEFAULT_BACKUP
-                })
-                .map(|condition| {
-                    format!("Backup {name}: {}: {}", condition.reason, condition.message)
-                }),
-        );
+        for condition in conditions.filter(|condition| condition.status == "True") {
+            let is_per_node =
+                name == DEFAULT_BACKUP && condition.reason == StatusReason::BackupsStale.name();
+            let problem = format!("Backup {name}: {}: {}", condition.reason, condition.message);
+            // Two conditions can have the same reason.
+            if !is_per_node && !problems.contains(&problem) {
+                problems.push(problem);
+            }
+        }
     }
-    // Two conditions can have the same reason.
-    let mut seen = BTreeSet::new();
-    problems.retain(|problem| seen.insert(problem.clone()));
     problems
 }
 

@@ -4,13 +4,11 @@
 
 use crate::cluster_info::{read_cluster_info, read_namespace};
 use crate::error::{ApiError, api_error_message};
-use crate::lenient_decode;
-use crate::lenient_decode::MaybeParsed;
-use crate::object_names::SERVER_APP;
+use crate::lenient_decode::{self, MaybeParsed};
 use crate::object_names::is_control_plane;
+use crate::pods::server_lookup::{server_image, server_selector};
 use cluster_api::offsite_target::OffsiteTarget;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume};
 use kube::api::{Api, ListParams, ObjectMeta, Patch, PatchParams};
 use kube::{Client, ResourceExt};
@@ -79,15 +77,9 @@ pub struct RunbookFreshness {
 pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube::Error> {
     let info = read_cluster_info(client).await?;
     let namespace = info.namespace;
-    let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
-    let sets: Api<MaybeParsed<DaemonSet>> = Api::namespaced(client.clone(), &namespace);
     // Omit whatever the user is not allowed to read.
-    let sets = lenient_decode::list(&sets, &servers).await;
-    let (sets, _) = sets.unwrap_or_default();
-    let image = sets.into_iter().find_map(|set| {
-        let pod = set.spec?.template.spec?;
-        pod.containers.into_iter().next()?.image
-    });
+    let sets = lenient_decode::list_in(client, &namespace, &server_selector()).await;
+    let image = sets.unwrap_or_default().iter().find_map(server_image);
     let volumes: Api<MaybeParsed<PersistentVolume>> = Api::all(client.clone());
     let params = ListParams::default();
     let volumes = lenient_decode::list(&volumes, &params).await;

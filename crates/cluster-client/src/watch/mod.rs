@@ -20,6 +20,11 @@ use std::time::Duration;
 /// the default would hide changes for five minutes.
 const WATCH_TIMEOUT_SECS: u32 = 60;
 
+/// Selects the object with this name.
+pub fn named(name: &str) -> Config {
+    Config::default().fields(&format!("metadata.name={name}"))
+}
+
 /// Lists all objects, then streams their events. The stream continues after errors.
 pub fn watch_objects<K>(
     api: Api<K>,

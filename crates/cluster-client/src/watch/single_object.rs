@@ -1,7 +1,7 @@
 //! Watches one object by its name.
 
 use crate::lenient_decode::MaybeParsed;
-use crate::watch::{watch_error_message, watch_objects};
+use crate::watch::{named, watch_error_message, watch_objects};
 use futures::{Stream, StreamExt};
 use kube::Resource;
 use kube::api::Api;
@@ -46,9 +46,8 @@ where
     K::DynamicType: Send + Sync,
     MaybeParsed<K>: Resource + DeserializeOwned,
 {
-    let named = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let mut listed = false;
-    watch_objects(api, named).map(move |event| {
+    watch_objects(api, named(name)).map(move |event| {
         let failed = event.is_err();
         let change = match event {
             Ok(watcher::Event::Init) => {

@@ -3,12 +3,11 @@
 use crate::cache::Cache;
 use crate::context::{Context, ExtraStatusFields};
 use cluster_api::conditions::{ConditionType, StatusReason};
-use cluster_api::resources::{Backup, DEFAULT_BACKUP, EtcdBackup};
+use cluster_api::resources::{DEFAULT_BACKUP, EtcdBackup};
 use cluster_client::api_error_message;
 use cluster_client::api_group::list_ignored_objects;
 use cluster_client::status::conditions::{ConditionUpdate, find_condition};
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::runtime::reflector::ObjectRef;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +24,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Reports once, and again for each new `Backup/default`. The problems cannot change, because the
 /// operator exits when a CRD does.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
-    let problems = &context.cluster.api_problems;
-    context
-        .state
-        .update(|state| state.api_problems = problems.iter().count());
-    if let Some(problem) = &problems.etcd_backup {
+    let problem = &context.cluster.etcd_backup_problem;
+    let count = usize::from(problem.is_some());
+    context.state.update(|state| state.api_problems = count);
+    if let Some(problem) = problem {
         let note = message(problem);
         tracing::warn!("{note}");
         let crd = crd_reference(&context.cluster.group.crd_name::<EtcdBackup>());
@@ -74,28 +72,24 @@ pub(super) fn crd_reference(crd: &str) -> ObjectReference {
 }
 
 async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::Error> {
-    let Some(backup) = cache.backups.get(&ObjectRef::<Backup>::new(DEFAULT_BACKUP)) else {
+    let Some(backup) = cache.backup(DEFAULT_BACKUP) else {
         return Ok(());
     };
     let conditions = backup.status.iter().flat_map(|status| &status.conditions);
     let was_reported = find_condition(conditions, CONDITION.name()).is_some();
-    let problem = context.cluster.api_problems.etcd_backup.as_ref();
+    let problem = context.cluster.etcd_backup_problem.as_ref();
     // Without a problem, write the condition only to clear an earlier report.
     if problem.is_none() && !was_reported {
         return Ok(());
     }
-    let update = ConditionUpdate {
-        type_: CONDITION,
-        is_true: problem.is_some(),
-        reason: match problem {
-            Some(_) => StatusReason::ApiNotSupported,
-            None => StatusReason::AsExpected,
-        },
-        message: problem.map_or_else(
-            || "the CRDs have all required fields".into(),
-            |problem| message(problem),
+    let (reason, message) = match problem {
+        Some(problem) => (StatusReason::ApiNotSupported, message(problem)),
+        None => (
+            StatusReason::AsExpected,
+            "the CRDs have all required fields".into(),
         ),
     };
+    let update = ConditionUpdate::new(CONDITION, problem.is_some(), reason, message);
     let extra = ExtraStatusFields::default();
     context
         .write_condition(&backup, CONDITION_FIELD_MANAGER, &update, extra)

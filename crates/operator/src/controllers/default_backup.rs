@@ -13,16 +13,14 @@ use cluster_api::resources::{
     Backup, BackupSpec, DEFAULT_BACKUP, DEFAULT_BACKUP_RETENTION_NUMBER, DEFAULT_SCHEDULE,
     DEFAULT_TIME_ZONE, EtcdBackupPolicy, RetentionNumber, RetentionPolicy, RetentionType,
 };
-use cluster_client::api_error_message;
 use cluster_client::lenient_decode::MaybeParsed;
 use cluster_client::object_names::{DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER, STATE_CONFIG_MAP};
-use cluster_client::watch::watch_objects;
+use cluster_client::watch::{named, watch_objects};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::Resource;
 use kube::api::Api;
-use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use serde_json::json;
 use std::sync::Arc;
@@ -91,21 +89,16 @@ pub(crate) fn decide(gate: bool, observed: &ClusterState) -> Decision {
 /// Reconciles whenever `Backup/default` or its CRD is created or deleted.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let crd = context.cluster.group.crd_name::<Backup>();
-    let named = watcher::Config::default().fields(&format!("metadata.name={crd}"));
     let crds: Api<CustomResourceDefinition> = Api::all(context.client.clone());
-    let mut crd_events = watch_objects(crds, named)
+    let mut crd_events = watch_objects(crds, named(&crd))
         .map(|event| event.map(needs_action))
         .boxed();
     let mut changes = cache.changes();
-    let uid = || {
-        let default = cache.backups.get(&ObjectRef::new(DEFAULT_BACKUP));
-        default.and_then(|backup| backup.metadata.uid.clone())
-    };
+    let uid = || cache.backup(DEFAULT_BACKUP)?.metadata.uid.clone();
     loop {
         let known = uid();
         while let Err(error) = reconcile(&context).await {
-            tracing::warn!("controller {NAME}: {}", api_error_message(&error));
-            context.state.count_error(NAME);
+            context.report_error(NAME, &error);
             tokio::time::sleep(RETRY_DELAY).await;
         }
         while uid() == known {
@@ -185,7 +178,11 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                     let reason = StatusReason::DefaultBackupOptedOut;
                     context.events.warning(&crd, reason, &note).await;
                 }
-                store_state(context, &stored).await?;
+                let data = json!({
+                    DEFAULT_BACKUP_CRD_KEY: stored.crd_uid,
+                    OPTED_OUT: stored.opted_out.to_string(),
+                });
+                context.apply_state(FIELD_MANAGER, data).await?;
             }
         }
     }
@@ -202,7 +199,7 @@ async fn read_state(context: &Context) -> Result<ClusterState, kube::Error> {
     };
     let mut crd_uid = read_uid().await?;
     let backups: Api<MaybeParsed<Backup>> = Api::all_with(context.client.clone(), &group);
-    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
+    let maps: Api<ConfigMap> = context.namespaced();
     let stored = maps.get_opt(STATE_CONFIG_MAP).await?.and_then(|map| {
         let data = map.data?;
         Some(StoredState {
@@ -271,14 +268,6 @@ fn strict_create_request(
     .header(http::header::CONTENT_TYPE, "application/json")
     .body(json)
     .map_err(kube::Error::HttpError)
-}
-
-async fn store_state(context: &Context, stored: &StoredState) -> Result<(), kube::Error> {
-    let data = json!({
-        DEFAULT_BACKUP_CRD_KEY: stored.crd_uid,
-        OPTED_OUT: stored.opted_out.to_string(),
-    });
-    context.apply_state(FIELD_MANAGER, data).await
 }
 
 #[cfg(test)]

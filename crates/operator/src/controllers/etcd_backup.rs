@@ -7,26 +7,24 @@
 use super::etcd_backup_plan::{JobResult, JobView, RequestAction, RequestView, plan_actions};
 use super::reconcile_loop;
 use crate::cache::Cache;
-use crate::context::Context;
+use crate::context::{Context, post_as};
 use crate::options::ETCD_BACKUP as NAME;
 use crate::workloads::job::{JobOptions, job};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{
-    BACKUP_ANNOTATION, Backup, BackupJob, DEFAULT_BACKUP, DEFAULT_RETENTION_NUMBER, EtcdBackup,
+    BACKUP_ANNOTATION, BackupJob, DEFAULT_BACKUP, DEFAULT_RETENTION_NUMBER, EtcdBackup,
     EtcdBackupStatus, NodeMember,
 };
 use cluster_api::validation::validate;
 use cluster_client::host_mounts::{PodHostAccess, layout_from_label};
-use cluster_client::object_names::FIELD_MANAGER;
-use cluster_client::object_names::{JOB_APP, NODE_ANNOTATION};
+use cluster_client::object_names::{FIELD_MANAGER, JOB_APP, NODE_ANNOTATION};
 use cluster_client::pods::failure_diagnosis::pod_problem;
-use cluster_client::pvc_check::{pvc_exists, pvc_missing_message};
-use cluster_client::status::etcd_backup_outcome;
-use cluster_client::status::etcd_backup_outcome::{EtcdBackupOutcome, current_outcome};
+use cluster_client::status::etcd_backup_outcome::{
+    EtcdBackupOutcome, conditions_for_outcome, current_outcome,
+};
 use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
-use kube::api::{Api, Patch, PatchParams, PostParams};
-use kube::runtime::reflector::ObjectRef;
+use kube::api::{Api, Patch, PatchParams};
 use kube::{Resource, ResourceExt};
 use policy::metadata::{ON_DEMAND, is_valid_origin};
 use policy::retention::rules::RetentionLimit;
@@ -208,11 +206,9 @@ async fn create_job(
         );
         return fail(message).await;
     }
-    let namespace = &context.cluster.namespace;
     if let Some(pvc) = pvc
-        && !pvc_exists(&context.client, namespace, pvc).await?
+        && let Some(message) = context.missing_pvc("spec.pvcName", pvc).await?
     {
-        let message = pvc_missing_message(namespace, "spec.pvcName", pvc);
         return fail(message).await;
     }
     let (origin, policy) = match origin_and_policy(cache, request) {
@@ -220,7 +216,7 @@ async fn create_job(
         Err(InvalidOrigin(message)) => return fail(message).await,
     };
     let job_options = JobOptions {
-        namespace,
+        namespace: &context.cluster.namespace,
         group: context.cluster.group,
         access: node_access(context, cache, node.as_deref()),
         node: node.as_deref(),
@@ -228,13 +224,10 @@ async fn create_job(
         policy,
     };
     let job = job(&context.options, request, &job_options);
-    let jobs: Api<Job> = Api::namespaced(context.client.clone(), namespace);
+    let jobs: Api<Job> = context.namespaced();
     let name = job.name_any();
     let name = name.as_str();
-    let params = PostParams {
-        field_manager: Some(FIELD_MANAGER.into()),
-        ..PostParams::default()
-    };
+    let params = post_as(FIELD_MANAGER);
     let created = match context.write(jobs.create(&params, &job)).await {
         Ok(created) => created,
         // Either we created the Job but have not recorded it yet, or it belongs to an earlier
@@ -336,7 +329,7 @@ fn origin_and_policy(
     if name == DEFAULT_BACKUP || name == ON_DEMAND {
         return invalid("the name is reserved");
     }
-    let Some(backup) = cache.backups.get(&ObjectRef::<Backup>::new(name)) else {
+    let Some(backup) = cache.backup(name) else {
         return invalid("Backup not found");
     };
     // Prune nothing if the `Backup` has become invalid.
@@ -353,7 +346,7 @@ async fn write_outcome(
     job: Option<&str>,
 ) -> Result<Option<EtcdBackup>, kube::Error> {
     let old = request.status.clone().unwrap_or_default();
-    let reported = self::current_outcome(request);
+    let reported = current_outcome(request);
     let job = old.backup_job.clone().or(job.map(|name| BackupJob {
         namespace: context.cluster.namespace.clone(),
         name: name.into(),
@@ -365,7 +358,7 @@ async fn write_outcome(
         return Ok(None);
     }
     let status = EtcdBackupStatus {
-        conditions: etcd_backup_outcome::conditions_for_outcome(
+        conditions: conditions_for_outcome(
             &old.conditions,
             outcome,
             &message,

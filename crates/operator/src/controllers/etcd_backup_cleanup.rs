@@ -112,7 +112,7 @@ async fn job_exists(context: &Context, reference: &JobReference) -> Result<bool,
     if !is_valid_origin(&reference.name) {
         return Ok(false);
     }
-    let jobs: Api<Job> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
+    let jobs: Api<Job> = context.namespaced();
     let job = jobs.get_opt(&reference.name).await?;
     Ok(job.is_some_and(|job| reference.uid.is_none() || job.uid() == reference.uid))
 }
@@ -129,13 +129,10 @@ async fn delete_request(
     );
     let requests: Api<EtcdBackup> = Api::all_with(context.client.clone(), &context.cluster.group);
     // Do not delete a newer EtcdBackup with the same name.
-    let params = DeleteParams {
-        preconditions: Some(Preconditions {
-            uid: request.uid(),
-            resource_version: None,
-        }),
-        ..DeleteParams::default()
-    };
+    let params = DeleteParams::default().preconditions(Preconditions {
+        uid: request.uid(),
+        resource_version: None,
+    });
     match context.write(requests.delete(&name, &params)).await {
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         other => other.map(|_| ()),

@@ -100,13 +100,9 @@ pub(crate) fn plan_actions(
     };
     actions.push(match (&first.pvc, target_nodes(first, nodes).first()) {
         (None, None) => write_outcome(first, EtcdBackupOutcome::Failed, no_node_message(first)),
-        (None, Some(node)) => RequestAction::CreateJob {
+        (pvc, node) => RequestAction::CreateJob {
             request: first.name.clone(),
-            node: Some(node.clone()),
-        },
-        (Some(_), _) => RequestAction::CreateJob {
-            request: first.name.clone(),
-            node: None,
+            node: node.filter(|_| pvc.is_none()).cloned(),
         },
     });
     let message = format!(

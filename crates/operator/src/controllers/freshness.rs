@@ -16,11 +16,9 @@ use cluster_api::freshness::{
 };
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, DEFAULT_BACKUP, EtcdBackup, NodeBackup};
 use cluster_api::validation::{ValidatedBackupSpec, validate};
-use cluster_client::api_error_message;
 use cluster_client::cluster_info::feature_gate_disabled_message;
 use cluster_client::error::ignore_not_found;
-use cluster_client::lenient_decode;
-use cluster_client::lenient_decode::MaybeParsed;
+use cluster_client::lenient_decode::{self, MaybeParsed};
 use cluster_client::node_backup_times::{
     creation_time, estimate_newest_seen_at, last_server_write_time,
 };
@@ -87,8 +85,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
                 .map_or(EVALUATION_INTERVAL, |wait| wait + DEBOUNCE)
                 .min(EVALUATION_INTERVAL),
             Err(error) => {
-                tracing::warn!("controller {NAME}: {}", api_error_message(&error));
-                context.state.count_error(NAME);
+                context.report_error(NAME, &error);
                 RETRY_DELAY
             }
         };
@@ -146,12 +143,8 @@ async fn evaluate_nodes(
     tracker: &mut EvaluationState,
     now: Timestamp,
 ) -> Result<Option<Timestamp>, kube::Error> {
-    let backups = cache.backups.state();
-    let default = backups
-        .iter()
-        .find(|backup| backup.name_any() == DEFAULT_BACKUP);
     // Without `Backup/default`, no node needs backups.
-    let Some(default) = default else {
+    let Some(default) = &cache.backup(DEFAULT_BACKUP) else {
         context.state.update(|state| state.nodes.clear());
         return Ok(None);
     };
@@ -197,17 +190,21 @@ async fn evaluate_nodes(
         let joined = tracker.needs_backups_since(node, now);
         let report = reports.get(name);
         let advanced_at = report.and_then(|report| tracker.newest_seen_at(report, now));
-        let observation = NodeFreshnessInput {
+        let mut observation = NodeFreshnessInput {
             name,
             covered_since: joined.max(since),
             reported: report.and_then(|report| report.status.as_ref()),
             advanced_at,
             pod_problem: server_problem(name, &pods, None).filter(|_| has_pods),
         };
-        let verdict = evaluate_with_readiness(context, observation, |observation| {
-            evaluate_node(&schedule, &zone, observation, now)
-        })
-        .await?;
+        let mut verdict = evaluate_node(&schedule, &zone, &observation, now);
+        // If the backups are stale, check whether node readiness is the cause.
+        if matches!(verdict, NodeFreshness::Stale(_))
+            && let Some(problem) = node_problem(context, name).await?
+        {
+            observation.pod_problem = Some(problem);
+            verdict = evaluate_node(&schedule, &zone, &observation, now);
+        }
         let state = NodeMetricsState {
             applicable: !matches!(verdict, NodeFreshness::NotApplicable(_)),
             fresh: matches!(verdict, NodeFreshness::Fresh { .. }),
@@ -240,27 +237,10 @@ async fn evaluate_nodes(
         .and_then(|at| at.checked_add(STARTUP_GRACE_PERIOD).ok());
     if let Some(grace_end) = grace_end.filter(|from| summary.degraded && *from > now) {
         // Leave the condition unchanged until the nodes have had time to report.
-        summary.recheck_at = Some(grace_end);
-        return Ok(summary.recheck_at);
+        return Ok(Some(grace_end));
     }
     write_condition(context, default, &summary).await?;
     Ok(summary.recheck_at)
-}
-
-/// Evaluates a node. If its backups are stale, checks whether node readiness is the cause.
-async fn evaluate_with_readiness(
-    context: &Context,
-    mut observation: NodeFreshnessInput<'_>,
-    evaluate: impl Fn(&NodeFreshnessInput<'_>) -> NodeFreshness,
-) -> Result<NodeFreshness, kube::Error> {
-    let verdict = evaluate(&observation);
-    if matches!(verdict, NodeFreshness::Stale(_))
-        && let Some(problem) = node_problem(context, observation.name).await?
-    {
-        observation.pod_problem = Some(problem);
-        return Ok(evaluate(&observation));
-    }
-    Ok(verdict)
 }
 
 impl EvaluationState {
@@ -395,12 +375,8 @@ async fn write_condition(
     backup: &Backup,
     summary: &FreshnessSummary,
 ) -> Result<(), kube::Error> {
-    let update = ConditionUpdate {
-        type_: CONDITION,
-        is_true: summary.degraded,
-        reason: summary.reason,
-        message: summary.message.clone(),
-    };
+    let message = summary.message.clone();
+    let update = ConditionUpdate::new(CONDITION, summary.degraded, summary.reason, message);
     context.state.update(|state| {
         state.backups.entry(backup.name_any()).or_default().fresh = Some(!summary.degraded);
     });

@@ -25,7 +25,6 @@ use cluster_client::cluster_info::feature_gate_disabled_message;
 use cluster_client::error::ignore_not_found;
 use cluster_client::host_mounts::layout_from_label;
 use cluster_client::object_names::{FIELD_MANAGER, SERVER_DAEMON_SET};
-use cluster_client::pvc_check::{pvc_exists, pvc_missing_message};
 use cluster_client::status::conditions::ConditionUpdate;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -182,10 +181,8 @@ async fn apply_objects(
     let owner = backup.controller_owner_ref(&context.cluster.group);
     let applied = if name == DEFAULT_BACKUP {
         let annotations = backup.annotations();
-        let (placement, requested) = (
-            PlacementAnnotations::from_annotations(annotations),
-            parse_tiered_retention(annotations),
-        );
+        let placement = PlacementAnnotations::from_annotations(annotations);
+        let requested = parse_tiered_retention(annotations);
         let tiers = requested
             .clone()
             .unwrap_or_else(|_| current_tiered_retention(cache));
@@ -217,18 +214,16 @@ async fn apply_objects(
         apply_servers(context, cache, valid, tiers, owner.as_ref())
             .await
             .map(|()| format!("DaemonSet {SERVER_DAEMON_SET} is up to date"))
-    } else if let Some(problem) = &context.cluster.api_problems.etcd_backup {
+    } else if let Some(problem) = &context.cluster.etcd_backup_problem {
         let message = format!("scheduled backups cannot run: {problem}");
         return Ok(StatusUpdate::degraded(
             StatusReason::ApiNotSupported,
             message,
         ));
     } else {
-        let namespace = &context.cluster.namespace;
         if let Some(pvc) = &valid.pvc_name
-            && !pvc_exists(&context.client, namespace, pvc).await?
+            && let Some(message) = context.missing_pvc("spec.etcd.pvcName", pvc).await?
         {
-            let message = pvc_missing_message(namespace, "spec.etcd.pvcName", pvc);
             return Ok(StatusUpdate::degraded(StatusReason::PVCNotFound, message));
         }
         let cron_job = cron_job(
@@ -273,8 +268,7 @@ async fn delete_servers(context: &Context, cache: &Cache) -> Result<(), kube::Er
 }
 
 async fn delete_daemon_set(context: &Context, name: &str) -> Result<(), kube::Error> {
-    let namespace = &context.cluster.namespace;
-    let sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), namespace);
+    let sets: Api<DaemonSet> = context.namespaced();
     let params = DeleteParams::background();
     ignore_not_found(context.write(sets.delete(name, &params)).await)
 }
@@ -322,12 +316,7 @@ struct StatusUpdate {
 impl StatusUpdate {
     fn degraded(reason: StatusReason, message: String) -> Self {
         StatusUpdate {
-            condition: ConditionUpdate {
-                type_: CONDITION,
-                is_true: true,
-                reason,
-                message,
-            },
+            condition: ConditionUpdate::new(CONDITION, true, reason, message),
             next_run: None,
             requeue_after: None,
         }
@@ -342,12 +331,7 @@ impl StatusUpdate {
         let requeue_after =
             next_run.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
         StatusUpdate {
-            condition: ConditionUpdate {
-                type_: CONDITION,
-                is_true: false,
-                reason: StatusReason::AsExpected,
-                message,
-            },
+            condition: ConditionUpdate::new(CONDITION, false, StatusReason::AsExpected, message),
             next_run,
             requeue_after: requeue_after.map(|delay| delay + Duration::from_secs(1)),
         }

@@ -2,7 +2,6 @@
 
 use crate::cache::Cache;
 use crate::context::Context;
-use cluster_client::api_error_message;
 use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -26,8 +25,7 @@ pub(crate) async fn run<'a>(
         tokio::time::sleep(DEBOUNCE).await;
         changes.mark_unchanged();
         if let Err(error) = reconcile().await {
-            tracing::warn!("controller {name}: {}", api_error_message(&error));
-            context.state.count_error(name);
+            context.report_error(name, &error);
             tokio::time::sleep(RETRY_DELAY).await;
         } else if let Ok(Err(_)) = tokio::time::timeout(RESYNC_INTERVAL, changes.changed()).await {
             return;

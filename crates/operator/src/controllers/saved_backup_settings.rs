@@ -16,8 +16,7 @@ use cluster_client::api_error_message;
 use cluster_client::api_group::read_group;
 use cluster_client::crd_compatibility::has_backup_fields;
 use cluster_client::error::ignore_not_found;
-use cluster_client::lenient_decode;
-use cluster_client::lenient_decode::MaybeParsed;
+use cluster_client::lenient_decode::{self, MaybeParsed};
 use cluster_client::object_names::{DEFAULT_BACKUP_CRD_KEY, STATE_CONFIG_MAP};
 use futures::FutureExt;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
@@ -85,10 +84,9 @@ async fn save(context: &Context) -> Result<bool, kube::Error> {
     }
     let earlier = before.as_ref().map(|saved| &saved.backups);
     let backups = effective_settings(&current.backups, earlier);
-    let is_legacy = context.cluster.group == ApiGroup::OpenShift;
     let updated = SavedSettings {
         crd_uid,
-        is_legacy,
+        is_legacy: context.cluster.group == ApiGroup::OpenShift,
         backups,
     };
     if before.as_ref() != Some(&updated) {
@@ -154,12 +152,10 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
         }
     }
     adopt_workloads(context, &current.backups).await?;
-    let backups = effective_settings(&current.backups, Some(&backups));
-    let is_legacy = group == ApiGroup::OpenShift;
     let saved = SavedSettings {
         crd_uid,
-        is_legacy,
-        backups,
+        is_legacy: group == ApiGroup::OpenShift,
+        backups: effective_settings(&current.backups, Some(&backups)),
     };
     write(context, &saved).await
 }
@@ -284,7 +280,7 @@ async fn list(context: &Context, group: ApiGroup) -> Result<Option<CrdBackups>, 
 }
 
 async fn read(context: &Context) -> Result<Option<SavedSettings>, kube::Error> {
-    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
+    let maps: Api<ConfigMap> = context.namespaced();
     let data = maps
         .get_opt(STATE_CONFIG_MAP)
         .await?

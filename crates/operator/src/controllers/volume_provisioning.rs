@@ -23,15 +23,13 @@ use cluster_api::validation::validate;
 use cluster_client::cluster_info::read_infrastructure;
 use cluster_client::error::ignore_not_found;
 use cluster_client::node_backup_times::{creation_time, last_write_time};
-use cluster_client::object_names::VOLUME_MANAGER;
-use cluster_client::object_names::volume_set_name;
+use cluster_client::object_names::{VOLUME_MANAGER, volume_set_name};
 use cluster_client::status::conditions::ConditionUpdate;
 use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use kube::api::{Api, DeleteParams, ListParams};
-use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
 use policy::metadata::is_valid_origin;
 use policy::retention::rules::RetentionLimit;
@@ -89,7 +87,7 @@ async fn reconcile(
     cache: &Cache,
     provisioned: &CachedResult<ProvisionInputs, ProvisionOutcome>,
 ) -> Result<(), kube::Error> {
-    let backup = cache.backups.get(&ObjectRef::<Backup>::new(DEFAULT_BACKUP));
+    let backup = cache.backup(DEFAULT_BACKUP);
     let Some(backup) = backup.filter(|_| context.options.automated_backup) else {
         context.state.update(|state| state.volumes.clear());
         return delete_sets(context, cache, &BTreeSet::new()).await;
@@ -126,12 +124,7 @@ async fn reconcile(
         }
         ProvisionOutcome::Volumes { note } => evaluate_volumes(context, cache, &nodes, note),
     };
-    let update = ConditionUpdate {
-        type_: CONDITION,
-        is_true: is_degraded,
-        reason,
-        message,
-    };
+    let update = ConditionUpdate::new(CONDITION, is_degraded, reason, message);
     let extra = ExtraStatusFields::default();
     context
         .write_condition(&backup, MANAGER, &update, extra)
@@ -276,13 +269,7 @@ async fn read_storage_environment(context: &Context) -> Result<ClusterStorageInf
             annotation.is_some_and(|value| value == "true")
         })
         // If there are several defaults, Kubernetes uses the newest.
-        .max_by_key(|class| {
-            class
-                .metadata
-                .creation_timestamp
-                .as_ref()
-                .map(|time| time.0)
-        })
+        .max_by_key(|class| class.creation_timestamp().map(|time| time.0))
         .map(ResourceExt::name_any);
     let (infrastructure, single_node) = read_infrastructure(&context.client).await?;
     Ok(ClusterStorageInfo {
@@ -299,8 +286,7 @@ async fn delete_sets(
     nodes: &BTreeSet<String>,
 ) -> Result<(), kube::Error> {
     let desired: BTreeSet<_> = nodes.iter().map(|node| volume_set_name(node)).collect();
-    let sets: Api<StatefulSet> =
-        Api::namespaced(context.client.clone(), &context.cluster.namespace);
+    let sets: Api<StatefulSet> = context.namespaced();
     for set in cache.volume_sets.state() {
         let name = set.name_any();
         if desired.contains(&name) || set.metadata.deletion_timestamp.is_some() {
@@ -374,7 +360,7 @@ mod tests {
             has_etcd_user: false,
             namespace: "etcd-lifeboat".into(),
             external: false,
-            api_problems: cluster_client::crd_compatibility::CrdIncompatibilities::default(),
+            etcd_backup_problem: None,
             group: ApiGroup::Lifeboat,
         };
         let (namespace, group) = (cluster.namespace.clone(), cluster.group);

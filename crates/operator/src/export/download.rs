@@ -8,15 +8,16 @@
 use super::error::{ExportError, ExportEvent};
 use super::volume_pod::VolumePod;
 use cluster_client::object_names::VOLUME_MOUNT;
-use cluster_client::pods::exec;
-use cluster_client::pods::exec::{BackupOnNode, CHUNK_BYTES, ExitStatusFuture, RESPONSE_TIMEOUT};
+use cluster_client::pods::exec::{
+    self, BackupOnNode, CHUNK_BYTES, ExitStatusFuture, RESPONSE_TIMEOUT,
+};
 use cluster_client::pods::server_lookup;
 use disk::progress::SharedMonitor;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::Client;
 use repository::transfer::{IncomingBackup, TransferError, receive_backup};
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
@@ -135,13 +136,19 @@ pub async fn download(
     notify: &dyn Fn(ExportEvent<'_>),
     stop: impl Future<Output = ()>,
 ) -> Result<IncomingBackup, ExportError> {
+    let export = Export {
+        client,
+        options,
+        monitor,
+        notify,
+    };
     let mut stop = pin!(stop);
     let (expected, volume) = tokio::select! {
-        prepared = prepare(client, options, notify) => prepared?,
+        prepared = export.prepare() => prepared?,
         () = &mut stop => return Err(ExportError::Interrupted),
     };
     let fetched = tokio::select! {
-        fetched = fetch_with_retry(client, options, volume.as_ref(), expected.as_ref(), monitor, notify) => fetched,
+        fetched = export.fetch_with_retry(volume.as_ref(), expected.as_ref()) => fetched,
         () = stop => Err(ExportError::Interrupted),
     };
     if let Some(volume) = volume {
@@ -154,60 +161,110 @@ pub async fn download(
     Ok(received)
 }
 
-/// Returns the entry that the backup must match, and the pod that mounts the volume.
-async fn prepare(
-    client: &Client,
-    options: &ExportOptions<'_>,
-    notify: &dyn Fn(ExportEvent<'_>),
-) -> Result<(Option<ExpectedBackup>, Option<VolumePod>), ExportError> {
-    let backup = options.backup;
-    if !options.from_volume {
-        // Report a missing backup server before any other problem.
-        exec::find(client, &backup.node).await?;
-    }
-    // Look for the volume first, which gives the clearer error if the node has none.
-    let volume = if options.from_volume {
-        Some(VolumePod::find_or_create(client, &backup.node, notify).await?)
-    } else {
-        None
-    };
-    let expected = if options.unlisted {
-        Ok(None)
-    } else {
-        ExpectedBackup::read(client, backup, options.from_volume)
-            .await
-            .map(Some)
-    };
-    match (expected, volume) {
-        (Ok(expected), volume) => Ok((expected, volume)),
-        (Err(problem), Some(volume)) => {
-            volume.clean_up().await;
-            Err(problem)
-        }
-        (Err(problem), None) => Err(problem),
-    }
+struct Export<'e> {
+    client: &'e Client,
+    options: &'e ExportOptions<'e>,
+    monitor: &'e SharedMonitor,
+    notify: &'e dyn Fn(ExportEvent<'_>),
 }
 
-async fn fetch_with_retry(
-    client: &Client,
-    options: &ExportOptions<'_>,
-    volume: Option<&VolumePod>,
-    expected: Option<&ExpectedBackup>,
-    monitor: &SharedMonitor,
-    notify: &dyn Fn(ExportEvent<'_>),
-) -> Result<IncomingBackup, ExportError> {
-    if let Some(volume) = volume {
-        volume.wait_until_running().await?;
-    }
-    let name = expected
-        .map(|expected| expected.name.as_str())
-        .or(options.backup.name.as_deref());
-    match fetch_once(client, options, volume, name, monitor).await {
-        Err(error) if is_connection_lost(&error) => {
-            notify(ExportEvent::Retrying(&error));
-            fetch_once(client, options, volume, name, monitor).await
+impl Export<'_> {
+    /// Returns the entry that the backup must match, and the pod that mounts the volume.
+    async fn prepare(&self) -> Result<(Option<ExpectedBackup>, Option<VolumePod>), ExportError> {
+        let backup = self.options.backup;
+        let volume = if self.options.from_volume {
+            // Look for the volume first, which gives the clearer error if the node has none.
+            Some(VolumePod::find_or_create(self.client, &backup.node, self.notify).await?)
+        } else {
+            // Report a missing backup server before any other problem.
+            exec::find(self.client, &backup.node).await?;
+            None
+        };
+        if self.options.unlisted {
+            return Ok((None, volume));
         }
-        fetched => fetched,
+        let expected = ExpectedBackup::read(self.client, backup, self.options.from_volume).await;
+        if let (Err(_), Some(volume)) = (&expected, &volume) {
+            volume.clean_up().await;
+        }
+        Ok((Some(expected?), volume))
+    }
+
+    async fn fetch_with_retry(
+        &self,
+        volume: Option<&VolumePod>,
+        expected: Option<&ExpectedBackup>,
+    ) -> Result<IncomingBackup, ExportError> {
+        if let Some(volume) = volume {
+            volume.wait_until_running().await?;
+        }
+        let listed = expected.map(|expected| expected.name.as_str());
+        let name = listed.or(self.options.backup.name.as_deref());
+        match self.fetch_once(volume, name).await {
+            Err(error) if is_connection_lost(&error) => {
+                (self.notify)(ExportEvent::Retrying(&error));
+                self.fetch_once(volume, name).await
+            }
+            fetched => fetched,
+        }
+    }
+
+    async fn fetch_once(
+        &self,
+        volume: Option<&VolumePod>,
+        name: Option<&str>,
+    ) -> Result<IncomingBackup, ExportError> {
+        let backup = self.options.backup;
+        let node = &backup.node;
+        let mut command = vec!["send-backup"];
+        command.extend(name);
+        let (pod, directory) = match volume {
+            Some(volume) => (volume.pod.clone(), VOLUME_MOUNT.to_string()),
+            None => (exec::find(self.client, node).await?, backup.directory()),
+        };
+        let mut sender = exec::start(self.client, &pod, &directory, &command).await?;
+        let stream = sender.stdout().ok_or(ExportError::NoStream)?;
+        let ending = exec::ending(&mut sender);
+        let (received, mut status) = self.receive(stream, &ending).await;
+        if status.is_none() {
+            // Prefer the sender's error message to a generic "stream ended" error.
+            let timeout = if received.is_ok() {
+                RESPONSE_TIMEOUT
+            } else {
+                SENDER_ERROR_TIMEOUT
+            };
+            status = tokio::time::timeout(timeout, ending).await.ok().flatten();
+        }
+        let complaint = exec::error_message(&mut sender, status, SENDER_ERROR_TIMEOUT).await;
+        match complaint {
+            Some(message) => Err(ExportError::Command {
+                node: node.clone(),
+                message,
+            }),
+            None => received,
+        }
+    }
+
+    /// Receives the stream. A separate thread writes to the disk.
+    async fn receive(
+        &self,
+        mut stream: impl AsyncRead + Unpin,
+        ending: &ExitStatusFuture,
+    ) -> (Result<IncomingBackup, ExportError>, Option<Status>) {
+        let (to, monitor) = (self.options.to.to_path_buf(), self.monitor.clone());
+        let (sender, chunks) = sync_channel(MAX_QUEUED_CHUNKS);
+        let receiving = tokio::task::spawn_blocking(move || {
+            let chunk = io::Cursor::default();
+            receive_backup(ChunkReader { chunks, chunk }, &to, &*monitor)
+        });
+        let mut status = None;
+        let forwarded = forward_chunks(&mut stream, ending, &mut status, sender).await;
+        let received = match (receiving.await, forwarded) {
+            (Err(error), _) => Err(error.into()),
+            (Ok(_), Err(error)) => Err(error),
+            (Ok(result), Ok(())) => result.map_err(Into::into),
+        };
+        (received, status)
     }
 }
 
@@ -216,65 +273,6 @@ fn is_connection_lost(error: &ExportError) -> bool {
         error,
         ExportError::Transfer(TransferError::Truncated(_)) | ExportError::ConnectionLost(_)
     )
-}
-
-async fn fetch_once(
-    client: &Client,
-    options: &ExportOptions<'_>,
-    volume: Option<&VolumePod>,
-    name: Option<&str>,
-    monitor: &SharedMonitor,
-) -> Result<IncomingBackup, ExportError> {
-    let backup = options.backup;
-    let node = &backup.node;
-    let mut command = vec!["send-backup"];
-    command.extend(name);
-    let (pod, directory) = match volume {
-        Some(volume) => (volume.pod().clone(), VOLUME_MOUNT.to_string()),
-        None => (exec::find(client, node).await?, backup.directory()),
-    };
-    let mut sender = exec::start(client, &pod, &directory, &command).await?;
-    let stream = sender.stdout().ok_or(ExportError::NoStream)?;
-    let ending = exec::ending(&mut sender);
-    let (received, mut status) = receive(stream, &ending, options.to.into(), monitor.clone()).await;
-    if status.is_none() {
-        // Prefer the sender's error message to a generic "stream ended" error.
-        let timeout = if received.is_ok() {
-            RESPONSE_TIMEOUT
-        } else {
-            SENDER_ERROR_TIMEOUT
-        };
-        status = tokio::time::timeout(timeout, ending).await.ok().flatten();
-    }
-    let complaint = exec::error_message(&mut sender, status, SENDER_ERROR_TIMEOUT).await;
-    match complaint {
-        Some(message) => Err(ExportError::Command {
-            node: node.clone(),
-            message,
-        }),
-        None => received,
-    }
-}
-
-/// Receives the stream. A separate thread writes to the disk.
-async fn receive(
-    mut stream: impl AsyncRead + Unpin,
-    ending: &ExitStatusFuture,
-    to: PathBuf,
-    monitor: SharedMonitor,
-) -> (Result<IncomingBackup, ExportError>, Option<Status>) {
-    let (sender, chunks) = sync_channel(MAX_QUEUED_CHUNKS);
-    let receiving = tokio::task::spawn_blocking(move || {
-        receive_backup(ChunkReader::new(chunks), &to, &*monitor)
-    });
-    let mut status = None;
-    let forwarded = forward_chunks(&mut stream, ending, &mut status, sender).await;
-    let received = match (receiving.await, forwarded) {
-        (Err(error), _) => Err(error.into()),
-        (Ok(_), Err(error)) => Err(error),
-        (Ok(result), Ok(())) => result.map_err(Into::into),
-    };
-    (received, status)
 }
 
 /// Passes chunks to the writing thread until the stream ends or the thread stops.
@@ -315,15 +313,6 @@ async fn forward_chunks(
 struct ChunkReader {
     chunks: Receiver<Vec<u8>>,
     chunk: io::Cursor<Vec<u8>>,
-}
-
-impl ChunkReader {
-    fn new(chunks: Receiver<Vec<u8>>) -> Self {
-        ChunkReader {
-            chunks,
-            chunk: io::Cursor::default(),
-        }
-    }
 }
 
 impl Read for ChunkReader {

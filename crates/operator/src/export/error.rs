@@ -1,7 +1,7 @@
 //! Defines the errors and progress events of an export.
 
 use cluster_client::api_error_message;
-use cluster_client::object_names::HOST_BACKUP_DIR;
+use cluster_client::object_names::{HOST_BACKUP_DIR, SERVER_DAEMON_SET};
 use cluster_client::pods::exec::ExecError;
 use repository::transfer::TransferError;
 use std::time::Duration;
@@ -30,9 +30,18 @@ pub enum ExportError {
     /// The node's `NodeBackup` could not be read.
     #[error("{0}")]
     Lookup(cluster_client::ApiError),
-    /// The pod that reads the volume could not be created or did not start.
-    #[error("{0}")]
-    VolumePod(crate::volume_reader_pod::VolumeReaderError),
+    #[error(
+        "cannot determine the image for the volume reader pod: DaemonSet {SERVER_DAEMON_SET} \
+         not found in namespace {namespace}"
+    )]
+    NoReaderImage { namespace: String },
+    #[error("pod {0} was deleted")]
+    VolumePodDeleted(String),
+    #[error(
+        "cannot read the backup volume from pod {pod}: {problem}. If the \
+         PersistentVolume uses node-local storage, it cannot be mounted on another node"
+    )]
+    VolumePodNotRunning { pod: String, problem: String },
     #[error("node {0} has no backup volume; omit --from-volume to read from the node's local disk")]
     NoVolume(String),
     #[error(
@@ -88,4 +97,10 @@ pub enum ExportError {
     Transfer(#[from] TransferError),
     #[error(transparent)]
     Writer(#[from] JoinError),
+}
+
+impl From<kube::Error> for ExportError {
+    fn from(error: kube::Error) -> Self {
+        ExportError::Api(Box::new(error))
+    }
 }

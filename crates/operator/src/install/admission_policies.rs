@@ -18,22 +18,16 @@ const API_VERSION: &str = "admissionregistration.k8s.io/v1";
 pub(crate) fn all(
     namespace: &str,
     previous_namespace: Option<&str>,
-    image: &str,
-    node_directories: &[String],
-    secure_metrics: bool,
+    pods: &PodPolicy<'_>,
 ) -> Vec<Value> {
-    let mut policies = Vec::new();
-    policies.extend(own_node_only(namespace));
-    policies.extend(own_token_only(namespace));
-    policies.extend(reserved_backup_annotation(namespace, previous_namespace));
-    policies.extend(no_conversion(namespace));
-    let pods = PodPolicy {
-        image,
-        node_directories,
-        secure_metrics,
-    };
-    policies.extend(own_pods_only(namespace, &pods));
-    policies
+    let policies = [
+        own_node_only(namespace),
+        own_token_only(namespace),
+        reserved_backup_annotation(namespace, previous_namespace),
+        no_conversion(namespace),
+        own_pods_only(namespace, pods),
+    ];
+    policies.concat()
 }
 
 fn is_service_account(namespace: &str, account: &str) -> String {

@@ -15,6 +15,7 @@
 
 pub use super::crd_migration::GroupMigrationError;
 use super::crd_migration::{CrdClient, READ_ONLY_MESSAGE, wait_until, write};
+use crate::context::post_as;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::backup_settings::{FOLLOW_OPENSHIFT, follows, is_setting};
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, EtcdBackup};
@@ -29,8 +30,8 @@ use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{
-    Api, ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams,
-    PostParams, Preconditions, TypeMeta,
+    Api, ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams,
+    Preconditions,
 };
 use kube::core::Request;
 use kube::{Client, Resource, ResourceExt};
@@ -381,26 +382,12 @@ impl ApiGroupMigration {
             }
             write(api.delete(&name, &DeleteParams::default())).await?;
         }
-        let types = TypeMeta {
-            api_version: resource.api_version.clone(),
-            kind: resource.kind.clone(),
-        };
-        let mut copy = DynamicObject {
-            types: Some(types),
-            metadata: ObjectMeta {
-                name: Some(name.clone()),
-                labels: original.metadata.labels.clone(),
-                annotations: original.metadata.annotations.clone(),
-                owner_references: original.metadata.owner_references.clone(),
-                ..ObjectMeta::default()
-            },
-            data: original.data.clone(),
-        };
+        let mut copy = DynamicObject::new(&name, resource).data(original.data.clone());
+        copy.metadata.labels = original.metadata.labels.clone();
+        copy.metadata.annotations = original.metadata.annotations.clone();
+        copy.metadata.owner_references = original.metadata.owner_references.clone();
         copy.annotations_mut().remove(FOLLOW_OPENSHIFT);
-        let params = PostParams {
-            field_manager: Some(MOVE_MANAGER.into()),
-            ..PostParams::default()
-        };
+        let params = post_as(MOVE_MANAGER);
         let created = match write(self.create(resource, &params, &copy)).await {
             // The operator also recreates missing Backups when it changes groups.
             Err(kube::Error::Api(status)) if status.code == 409 => {

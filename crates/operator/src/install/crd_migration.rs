@@ -4,7 +4,7 @@
 //! of its objects final. Each write is conditional on the version of the CRD whose ownership was
 //! checked, because OpenShift's updater can adopt it at any time.
 
-use crate::context::abort_for_test;
+use crate::context::{abort_for_test, post_as};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, crds};
 use cluster_client::api_error_message;
@@ -13,9 +13,9 @@ use cluster_client::error::ignore_not_found;
 use cluster_client::legacy_crd_ownership::{CrdOwnership, crd_names};
 use cluster_client::object_names::{MANAGED_BY, MANAGED_BY_VALUE, MOVE_MANAGER};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Client, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::time::{Duration, Instant};
 
 /// The message with which a read-only CRD rejects a write.
@@ -80,10 +80,7 @@ impl CrdClient {
 
     /// Creates the CRDs of a group. Legacy ones are not in use until [`CrdClient::switch`].
     pub(super) async fn create(&self, group: ApiGroup) -> Result<(), GroupMigrationError> {
-        let params = PostParams {
-            field_manager: Some(MOVE_MANAGER.into()),
-            ..PostParams::default()
-        };
+        let params = post_as(MOVE_MANAGER);
         for mut crd in crds(group) {
             let name = crd.name_any();
             if !crd_names(group).contains(&name) {
@@ -138,9 +135,7 @@ impl CrdClient {
         let rules = json!([{"rule": "false", "message": READ_ONLY_MESSAGE}]);
         self.change_each_version(name, |version| {
             version.insert("served".into(), true.into());
-            let schema = version.get_mut("schema");
-            let schema = schema.and_then(|schema| schema.get_mut("openAPIV3Schema"));
-            if let Some(Value::Object(schema)) = schema {
+            if let Some(schema) = root_schema(version) {
                 schema.insert("x-kubernetes-validations".into(), rules.clone());
             }
         })
@@ -149,9 +144,7 @@ impl CrdClient {
 
     pub(super) async fn make_writable(&self, name: &str) -> Result<(), GroupMigrationError> {
         self.change_each_version(name, |version| {
-            let schema = version.get_mut("schema");
-            let schema = schema.and_then(|schema| schema.get_mut("openAPIV3Schema"));
-            if let Some(Value::Object(schema)) = schema {
+            if let Some(schema) = root_schema(version) {
                 schema.remove("x-kubernetes-validations");
             }
             version.insert("served".into(), true.into());
@@ -194,7 +187,7 @@ impl CrdClient {
     async fn change_each_version(
         &self,
         name: &str,
-        change: impl Fn(&mut serde_json::Map<String, Value>),
+        change: impl Fn(&mut Map<String, Value>),
     ) -> Result<(), GroupMigrationError> {
         self.change_versions(name, |mut versions| {
             let all = versions.as_array_mut().into_iter().flatten();
@@ -236,6 +229,11 @@ impl CrdClient {
         let patch = Patch::Merge(patch);
         write(self.0.patch(name, &params, &patch)).await.map(drop)
     }
+}
+
+fn root_schema(version: &mut Map<String, Value>) -> Option<&mut Map<String, Value>> {
+    let schema = version.get_mut("schema")?;
+    schema.get_mut("openAPIV3Schema")?.as_object_mut()
 }
 
 fn still_terminating(name: &str) -> String {

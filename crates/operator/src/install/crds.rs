@@ -3,6 +3,7 @@
 //! The CRDs are updated before the backup servers, because an older CRD would drop new status
 //! fields.
 
+use crate::context::post_as;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{self, Backup};
 use cluster_client::api_group::{IN_USE_ANNOTATION, read_group};
@@ -10,7 +11,7 @@ use cluster_client::cluster_info::ClusterInfo;
 use cluster_client::object_names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, is_managed_by_us};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
 use platform::Platform;
 use serde_json::json;
@@ -18,13 +19,8 @@ use serde_json::json;
 /// Creates the namespace if it does not exist.
 pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), kube::Error> {
     let namespaces: Api<Namespace> = Api::all(client.clone());
-    let namespace = Namespace {
-        metadata: ObjectMeta {
-            name: Some(name.into()),
-            ..ObjectMeta::default()
-        },
-        ..Namespace::default()
-    };
+    let mut namespace = Namespace::default();
+    namespace.metadata.name = Some(name.into());
     match namespaces.create(&PostParams::default(), &namespace).await {
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
         created => created.map(drop),
@@ -45,11 +41,7 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
             let labels = definition.metadata.labels.get_or_insert_default();
             labels.insert(MANAGED_BY.into(), MANAGED_BY_VALUE.into());
         }
-        let params = PostParams {
-            field_manager: Some(FIELD_MANAGER.into()),
-            ..PostParams::default()
-        };
-        match api.create(&params, &definition).await {
+        match api.create(&post_as(FIELD_MANAGER), &definition).await {
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             created => {
                 created?;

@@ -4,7 +4,7 @@
 //! image is never pulled.
 
 use crate::workloads::pod_spec::{
-    backup_resources, field_ref_env_var, host_mount, host_path_volume, restricted_security_context,
+    backup_container, field_ref_env_var, host_mount, host_path_volume, restricted_security_context,
     runtime_seccomp, volume_mount,
 };
 use cluster_api::resources::DEFAULT_BACKUP;
@@ -45,23 +45,19 @@ fn container_and_volumes(image: &str) -> (Container, Vec<Volume>) {
         type_: Some("spc_t".into()),
         ..SELinuxOptions::default()
     });
+    let args = vec![
+        "backup-server".into(),
+        format!("--follow-backup={DEFAULT_BACKUP}"),
+        "--follow-offsite-target".into(),
+        format!("--offsite-credentials={OFFSITE_CREDENTIALS_DIR}"),
+    ];
     let container = Container {
-        name: SERVER_CONTAINER.into(),
-        image: Some(image.into()),
         // The kubelet starts a pod's containers sequentially, and a pull can be slow.
         image_pull_policy: Some("Never".into()),
-        args: Some(vec![
-            "backup-server".into(),
-            format!("--follow-backup={DEFAULT_BACKUP}"),
-            "--follow-offsite-target".into(),
-            format!("--offsite-credentials={OFFSITE_CREDENTIALS_DIR}"),
-        ]),
         env: Some(vec![field_ref_env_var("NODE_NAME", "spec.nodeName")]),
-        resources: Some(backup_resources()),
         security_context: Some(security),
-        termination_message_policy: Some("FallbackToLogsOnError".into()),
         volume_mounts: Some(mounts),
-        ..Container::default()
+        ..backup_container(SERVER_CONTAINER, image, args)
     };
     (container, volumes)
 }

@@ -5,19 +5,18 @@
 
 use crate::install::manifests::{InstallOptions, InstallTarget, all};
 use crate::options::{EnabledControllers, OperatorOptions};
-use crate::volume_reader_pod;
 use crate::workloads::cron_job::cron_job;
 use crate::workloads::daemon_set::daemon_set;
 use crate::workloads::job::on_demand_job;
-use crate::workloads::volume_stateful_set::{VolumeClaimSettings, volume_stateful_set};
+use crate::workloads::volume_stateful_set::{
+    VolumeClaimSettings, volume_reader_pod, volume_stateful_set,
+};
 use cluster_api::annotations::placement::StorageMode;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::validation::ValidatedBackupSpec;
 use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::crd_compatibility::CrdIncompatibilities;
 use cluster_client::host_mounts::PodHostAccess;
-use platform::NodeFileLayout;
-use platform::Platform;
+use platform::{NodeFileLayout, Platform};
 use policy::retention::tiers::TieredRetentionSettings;
 use serde_json::{Value, json};
 
@@ -139,7 +138,7 @@ fn workloads() -> Vec<Value> {
         has_etcd_user: true,
         namespace: namespace.into(),
         external: false,
-        api_problems: CrdIncompatibilities::default(),
+        etcd_backup_problem: None,
         group: ApiGroup::Lifeboat,
     };
     let options = OperatorOptions {
@@ -176,7 +175,7 @@ fn workloads() -> Vec<Value> {
         json!(on_demand_job(&servers, NODE)),
         json!(volume_set),
         json!(cron_job(&cluster, &options, "backup", &backup, None)),
-        json!(volume_reader_pod::pod(IMAGE, "", NODE)),
+        json!(volume_reader_pod(IMAGE, "", NODE)),
     ];
     let installed = all(&InstallOptions {
         image: IMAGE.into(),

@@ -6,6 +6,7 @@ use crate::install::monitoring::{
     DEFAULT_DOCS_URL, SECURE_PORT_NAME, monitoring, openshift_discovery,
 };
 use crate::install::openshift_scc::constraints;
+use crate::install::pod_admission_rules::PodPolicy;
 use crate::install::rbac::{
     agent_rules, named_rule, operator_rules, operator_rules_in_namespace, request_rules,
     role_and_binding, rule,
@@ -130,13 +131,13 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     }
     let previous_namespace =
         (target == InstallTarget::OpenShift).then(|| InstallTarget::OpenShiftEtcd.namespace());
-    manifests.extend(admission_policies::all(
-        own_namespace,
-        previous_namespace,
-        &install.image,
-        &install.node_directories,
-        install.monitoring,
-    ));
+    let pods = PodPolicy {
+        image: &install.image,
+        node_directories: &install.node_directories,
+        secure_metrics: install.monitoring,
+    };
+    let policies = admission_policies::all(own_namespace, previous_namespace, &pods);
+    manifests.extend(policies);
     manifests.extend(deployment(install));
     if install.monitoring {
         let docs = install.docs_url.as_deref().unwrap_or(DEFAULT_DOCS_URL);

@@ -187,12 +187,8 @@ fn endpoint(namespace: &str, openshift: bool) -> serde_json::Map<String, Value> 
 fn service_monitor(namespace: &str, openshift: bool) -> Value {
     let mut endpoint = endpoint(namespace, openshift);
     endpoint.insert("port".into(), SECURE_PORT_NAME.into());
-    json!({
-        "apiVersion": "monitoring.coreos.com/v1",
-        "kind": "ServiceMonitor",
-        "metadata": {"name": APP, "namespace": namespace},
-        "spec": {"selector": {"matchLabels": {"app": APP}}, "endpoints": [endpoint]},
-    })
+    let spec = json!({"selector": {"matchLabels": {"app": APP}}, "endpoints": [endpoint]});
+    prometheus_object("ServiceMonitor", APP, namespace, spec)
 }
 
 fn pod_monitor(namespace: &str, openshift: bool) -> Value {
@@ -216,20 +212,21 @@ fn pod_monitor(namespace: &str, openshift: bool) -> Value {
             {"action": "labeldrop", "regex": "pod|container"},
         ]),
     );
-    json!({
-        "apiVersion": "monitoring.coreos.com/v1",
-        "kind": "PodMonitor",
-        "metadata": {"name": SERVER_MONITOR_NAME, "namespace": namespace},
-        "spec": {"selector": {"matchLabels": {"app": SERVER_APP}}, "podMetricsEndpoints": [endpoint]},
-    })
+    let spec = json!({"selector": {"matchLabels": {"app": SERVER_APP}}, "podMetricsEndpoints": [endpoint]});
+    prometheus_object("PodMonitor", SERVER_MONITOR_NAME, namespace, spec)
 }
 
 fn prometheus_rule(namespace: &str, name: &str, groups: Value, docs: &str) -> Value {
+    let spec = with_runbook_urls(groups, docs);
+    prometheus_object("PrometheusRule", name, namespace, spec)
+}
+
+fn prometheus_object(kind: &str, name: &str, namespace: &str, spec: Value) -> Value {
     json!({
         "apiVersion": "monitoring.coreos.com/v1",
-        "kind": "PrometheusRule",
+        "kind": kind,
         "metadata": {"name": name, "namespace": namespace},
-        "spec": with_runbook_urls(groups, docs),
+        "spec": spec,
     })
 }
 

@@ -196,7 +196,7 @@ mod tests {
             has_etcd_user: false,
             namespace: "etcd-lifeboat".into(),
             external: false,
-            api_problems: cluster_client::crd_compatibility::CrdIncompatibilities::default(),
+            etcd_backup_problem: None,
             group: ApiGroup::default(),
         };
         let valid = ValidatedBackupSpec::for_default_backup();

@@ -9,9 +9,9 @@
 use crate::workloads::daemon_set::{OFFSITE_CREDENTIALS, offsite_flags};
 use crate::workloads::pod_spec::{PVC_MOUNT, READ_CAPABILITY};
 use crate::workloads::secure_metrics::{self, CERTIFICATE, POD_IP_VARIABLE, SERVER_PORT};
-use cluster_client::object_names::CONTROL_PLANE_ROLE_LABELS;
 use cluster_client::object_names::{
-    AGENT_ACCOUNT, BACKUP_VOLUME, HOST_BACKUP_DIR, NODE_ANNOTATION, REQUEST_ACCOUNT, VOLUME_MOUNT,
+    AGENT_ACCOUNT, BACKUP_VOLUME, CONTROL_PLANE_ROLE_LABELS, HOST_BACKUP_DIR, NODE_ANNOTATION,
+    REQUEST_ACCOUNT, VOLUME_MOUNT,
 };
 use platform::NodeFileLayout;
 use serde_json::{Value, json};

@@ -4,6 +4,7 @@ use cluster_api::offsite_target::DEFAULT_TARGET;
 use cluster_api::resources::DEFAULT_BACKUP;
 use cluster_client::object_names::{
     BACKUP_GROUPS, OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE_SUFFIX, REQUEST_GROUPS,
+    STATE_CONFIG_MAP,
 };
 use serde_json::{Value, json};
 
@@ -29,28 +30,12 @@ pub(crate) fn named_rule(group: &str, resource: &str, names: &[&str], verbs: &[&
     })
 }
 
-/// Returns the operator's cluster-wide permissions.
-pub(crate) fn operator_rules(openshift: bool) -> Value {
-    let mut rules = common_operator_rules(openshift);
-    if let Some(rules) = rules.as_array_mut().filter(|_| openshift) {
-        // Needed to detect an operator in the other namespace.
-        let binding = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE_SUFFIX}");
-        let group = "rbac.authorization.k8s.io";
-        rules.extend([
-            named_rule(group, "clusterrolebindings", &[&binding], &["get"]),
-            named_rule("apps", "deployments", &[OPERATOR_APP], &["get"]),
-        ]);
-        // Needed to sync the settings of OpenShift's `Backup`s to ours.
-        rules.push(rule("lifeboat.etcd.io", &["backups"], &["update"]));
-    }
-    rules
-}
-
 fn crd_rule(names: &[&str], verbs: &[&str]) -> Value {
     named_rule(CRD_GROUP, CRD_RESOURCE, names, verbs)
 }
 
-fn common_operator_rules(openshift: bool) -> Value {
+/// Returns the operator's cluster-wide permissions.
+pub(crate) fn operator_rules(openshift: bool) -> Value {
     // The CRDs that the operator reads and updates. On OpenShift, the last two belong to OpenShift.
     let (own, read) = (
         [
@@ -66,14 +51,14 @@ fn common_operator_rules(openshift: bool) -> Value {
     );
     let updated = if openshift { &read[..2] } else { &read };
     let updated = [&own, updated].concat();
-    json!([
+    let mut rules = vec![
         rule(CRD_GROUP, &[CRD_RESOURCE], &["create"]),
         crd_rule(&read, READ),
         crd_rule(&updated, &["patch"]),
         rule_for_groups(
             &BACKUP_GROUPS,
             &["backups"],
-            &["get", "list", "watch", "create"]
+            &["get", "list", "watch", "create"],
         ),
         rule_for_groups(&BACKUP_GROUPS, &["backups/status"], &["patch"]),
         // Needed to set a `Backup` as the owner of its workloads.
@@ -81,14 +66,14 @@ fn common_operator_rules(openshift: bool) -> Value {
         rule_for_groups(
             &REQUEST_GROUPS,
             &["etcdbackups"],
-            &["list", "watch", "delete"]
+            &["list", "watch", "delete"],
         ),
         rule_for_groups(&REQUEST_GROUPS, &["etcdbackups/status"], &["patch"]),
         rule_for_groups(&REQUEST_GROUPS, &["etcdbackups/finalizers"], &["update"]),
         rule(
             "lifeboat.etcd.io",
             &["nodebackups"],
-            &["list", "watch", "delete"]
+            &["list", "watch", "delete"],
         ),
         rule("", &["nodes"], READ),
         rule("storage.k8s.io", &["storageclasses"], &["get", "list"]),
@@ -97,10 +82,24 @@ fn common_operator_rules(openshift: bool) -> Value {
         named_rule(OPENSHIFT_GROUP, "clusterversions", &["version"], &["get"]),
         named_rule(OPENSHIFT_GROUP, "infrastructures", &["cluster"], &["get"]),
         rule(OPENSHIFT_GROUP, &["featuregates"], READ),
-    ])
+    ];
+    if openshift {
+        // Needed to detect an operator in the other namespace.
+        let binding = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE_SUFFIX}");
+        let group = "rbac.authorization.k8s.io";
+        rules.extend([
+            named_rule(group, "clusterrolebindings", &[&binding], &["get"]),
+            named_rule("apps", "deployments", &[OPERATOR_APP], &["get"]),
+        ]);
+        // Needed to sync the settings of OpenShift's `Backup`s to ours.
+        rules.push(rule("lifeboat.etcd.io", &["backups"], &["update"]));
+    }
+    rules.into()
 }
 
 pub(crate) fn operator_rules_in_namespace() -> Value {
+    // OpenShift's admission requires delete permission on an object in order to set its owner.
+    let manage = ["list", "watch", "create", "patch", "delete"];
     json!([
         rule("coordination.k8s.io", &["leases"], &["create"]),
         named_rule(
@@ -110,23 +109,9 @@ pub(crate) fn operator_rules_in_namespace() -> Value {
             &["get", "update"]
         ),
         rule("", &["configmaps"], &["create"]),
-        named_rule(
-            "",
-            "configmaps",
-            &["etcd-lifeboat-default-backup"],
-            &["get", "patch"]
-        ),
-        // OpenShift's admission requires delete permission on an object in order to set its owner.
-        rule(
-            "apps",
-            &["daemonsets", "statefulsets"],
-            &["list", "watch", "create", "patch", "delete"]
-        ),
-        rule(
-            "batch",
-            &["cronjobs"],
-            &["list", "watch", "create", "patch", "delete"]
-        ),
+        named_rule("", "configmaps", &[STATE_CONFIG_MAP], &["get", "patch"]),
+        rule("apps", &["daemonsets", "statefulsets"], &manage),
+        rule("batch", &["cronjobs"], &manage),
         rule(
             "batch",
             &["jobs"],

@@ -3,13 +3,12 @@
 use crate::request_backup::via_jobs;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{BACKUP_ANNOTATION, EtcdBackup, EtcdBackupSpec};
-use cluster_client::api_error_message;
 use cluster_client::api_group::read_group;
-pub use cluster_client::backup_request_result::BackupRequestResult;
-use cluster_client::cluster_info;
+use cluster_client::backup_request_result::BackupRequestResult;
 use cluster_client::object_names::NODE_ANNOTATION;
 use cluster_client::status::etcd_backup_outcome::{EtcdBackupOutcome, current_outcome};
-use cluster_client::watch::{watch_error_message, watch_objects};
+use cluster_client::watch::{named, watch_error_message, watch_objects};
+use cluster_client::{api_error_message, cluster_info};
 use futures::StreamExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DeleteParams, PostParams};
@@ -58,7 +57,7 @@ pub async fn run(
     // If the cluster's configuration cannot be read, the CRD is assumed to be compatible.
     if options.owner.is_none()
         && let Ok(cluster) = cluster_info::read_cluster_info(&client).await
-        && let Some(problem) = cluster.api_problems.etcd_backup
+        && let Some(problem) = cluster.etcd_backup_problem
     {
         if !options.pvc_name.is_empty() {
             let message = format!(
@@ -178,8 +177,7 @@ async fn wait_for_outcome(
     name: &str,
     report: &dyn Fn(&str),
 ) -> Option<(EtcdBackupOutcome, String)> {
-    let named = watcher::Config::default().fields(&format!("metadata.name={name}"));
-    let mut events = watch_objects(requests.clone(), named).boxed();
+    let mut events = watch_objects(requests.clone(), named(name)).boxed();
     let mut listed = false;
     let mut reported = String::new();
     let mut reaction_timeout = pin!(tokio::time::sleep(OPERATOR_RESPONSE_TIMEOUT));

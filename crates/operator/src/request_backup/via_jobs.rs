@@ -5,9 +5,9 @@
 use crate::workloads::job::on_demand_job;
 use cluster_client::backup_request_result::BackupRequestResult;
 use cluster_client::lenient_decode;
-use cluster_client::lenient_decode::MaybeParsed;
-use cluster_client::object_names::{HOST_BACKUP_DIR, SERVER_APP, SERVER_DAEMON_SET};
+use cluster_client::object_names::{HOST_BACKUP_DIR, SERVER_DAEMON_SET};
 use cluster_client::pods::failure_diagnosis::pod_problem;
+use cluster_client::pods::server_lookup::server_selector;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -26,11 +26,9 @@ pub(crate) async fn run(
     timeout: Duration,
     report: &dyn Fn(&str),
 ) -> Result<BackupRequestResult, kube::Error> {
-    let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
-    let sets: Api<MaybeParsed<DaemonSet>> = Api::namespaced(client.clone(), namespace);
-    let (sets, _) = lenient_decode::list(&sets, &servers).await?;
-    let pods: Api<MaybeParsed<Pod>> = Api::namespaced(client.clone(), namespace);
-    let (pods, _) = lenient_decode::list(&pods, &servers).await?;
+    let servers = server_selector();
+    let sets: Vec<DaemonSet> = lenient_decode::list_in(client, namespace, &servers).await?;
+    let pods: Vec<Pod> = lenient_decode::list_in(client, namespace, &servers).await?;
     let mut nodes: BTreeMap<String, &DaemonSet> = BTreeMap::new();
     for pod in &pods {
         let owns_pod = |set: &&DaemonSet| {
@@ -71,7 +69,7 @@ pub(crate) async fn run(
             .await?;
         name = created.name_any();
         report(&format!("created Job {name} on node {node}"));
-        if let Err(problem) = wait_for_job(client, namespace, &name, deadline).await? {
+        if let Some(problem) = wait_for_job(client, namespace, &name, deadline).await? {
             failed.push(format!("node {node}: {problem}"));
         }
     }
@@ -87,37 +85,29 @@ pub(crate) async fn run(
     Ok(BackupRequestResult::Failed { name, message })
 }
 
-/// Why a Job did not succeed.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct JobFailure(String);
-
-/// Waits for a Job to finish. The inner error explains why it took no backup.
+/// Waits for a Job to finish. Returns why it took no backup, or `None` if it succeeded.
 async fn wait_for_job(
     client: &Client,
     namespace: &str,
     name: &str,
     deadline: Option<Instant>,
-) -> Result<Result<(), JobFailure>, kube::Error> {
+) -> Result<Option<String>, kube::Error> {
     let jobs: Api<Job> = Api::namespaced(client.clone(), namespace);
-    let pods: Api<MaybeParsed<Pod>> = Api::namespaced(client.clone(), namespace);
     let of_job = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={name}"));
     loop {
         let Some(job) = jobs.get_opt(name).await? else {
-            return Ok(Err(JobFailure(format!(
-                "Job {name} was deleted before it finished"
-            ))));
+            return Ok(Some(format!("Job {name} was deleted before it finished")));
         };
         let status = job.status.unwrap_or_default();
         if status.succeeded.unwrap_or_default() > 0 {
-            return Ok(Ok(()));
+            return Ok(None);
         }
         let mut conditions = status.conditions.iter().flatten();
         let condition = conditions.find(|entry| entry.type_ == "Failed" && entry.status == "True");
         let has_failed = status.failed.unwrap_or_default() > 0 || condition.is_some();
         let is_late = deadline.is_some_and(|at| Instant::now() >= at);
         if has_failed || is_late {
-            let (pods, _) = lenient_decode::list(&pods, &of_job).await?;
+            let pods = lenient_decode::list_in(client, namespace, &of_job).await?;
             let reason = condition.and_then(|condition| condition.message.clone());
             let problem = pods.iter().find_map(pod_problem).or(reason);
             let summary = if has_failed {
@@ -125,10 +115,10 @@ async fn wait_for_job(
             } else {
                 format!("Job {name} timed out")
             };
-            return Ok(Err(JobFailure(match problem {
+            return Ok(Some(match problem {
                 Some(problem) => format!("{summary}: {problem}"),
                 None => summary,
-            })));
+            }));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -1,8 +1,8 @@
 //! Builds the CronJob for a `Backup` other than `default`.
 
 use super::pod_spec::{
-    control_plane_affinity, field_ref_env_var, live_node_tolerations, quantities,
-    restricted_security_context, runtime_seccomp,
+    backup_container, control_plane_affinity, field_ref_env_var, labeled, live_node_tolerations,
+    pod_template, quantities, runtime_seccomp, workload_metadata,
 };
 use crate::options::OperatorOptions;
 use cluster_api::validation::ValidatedBackupSpec;
@@ -12,10 +12,8 @@ use cluster_client::object_names::{
     shorten_name,
 };
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, JobSpec, JobTemplateSpec};
-use k8s_openapi::api::core::v1::{
-    Container, PodSecurityContext, PodSpec, PodTemplateSpec, ResourceRequirements,
-};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::api::core::v1::{Container, PodSecurityContext, PodSpec, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::BTreeMap;
 
 /// Job history limits, matching upstream.
@@ -41,20 +39,8 @@ pub(crate) fn cron_job(
         ("app".to_string(), CRON_APP.to_string()),
         (NAME_LABEL.into(), shorten_name(name, MAX_LABEL_CHARS)),
     ]);
-    let metadata = || {
-        Some(ObjectMeta {
-            labels: Some(labels.clone()),
-            ..ObjectMeta::default()
-        })
-    };
     CronJob {
-        metadata: ObjectMeta {
-            name: Some(cron_job_name(name)),
-            namespace: Some(cluster.namespace.clone()),
-            labels: Some(labels.clone()),
-            owner_references: Some(owner.into_iter().cloned().collect()),
-            ..ObjectMeta::default()
-        },
+        metadata: workload_metadata(cron_job_name(name), &cluster.namespace, &labels, owner),
         spec: Some(CronJobSpec {
             schedule: valid.schedule.clone(),
             time_zone: Some(valid.time_zone.clone()),
@@ -62,14 +48,11 @@ pub(crate) fn cron_job(
             successful_jobs_history_limit: Some(SUCCESSFUL_JOBS_HISTORY_LIMIT),
             failed_jobs_history_limit: Some(FAILED_JOBS_HISTORY_LIMIT),
             job_template: JobTemplateSpec {
-                metadata: metadata(),
+                metadata: Some(labeled(&labels)),
                 spec: Some(JobSpec {
                     backoff_limit: Some(2),
                     active_deadline_seconds: Some(REQUEST_TIMEOUT_S),
-                    template: PodTemplateSpec {
-                        metadata: metadata(),
-                        spec: Some(request_pod(options, name, valid)),
-                    },
+                    template: pod_template(&labels, request_pod(options, name, valid)),
                     ..JobSpec::default()
                 }),
             },
@@ -96,22 +79,17 @@ fn request_pod(options: &OperatorOptions, name: &str, valid: &ValidatedBackupSpe
         }),
         affinity: Some(control_plane_affinity()),
         containers: vec![Container {
-            name: JOB_CONTAINER.into(),
-            image: Some(options.image.clone()),
-            args: Some(args),
             // These variables match upstream's `request-backup`.
             env: Some(vec![
                 field_ref_env_var("MY_JOB_NAME", &label("job-name")),
                 field_ref_env_var("MY_JOB_UID", &label("controller-uid")),
                 field_ref_env_var("MY_POD_NAME", "metadata.name"),
             ]),
-            termination_message_policy: Some("FallbackToLogsOnError".into()),
             resources: Some(ResourceRequirements {
                 requests: Some(quantities(&[("cpu", "5m"), ("memory", "16Mi")])),
                 ..ResourceRequirements::default()
             }),
-            security_context: Some(restricted_security_context(&[])),
-            ..Container::default()
+            ..backup_container(JOB_CONTAINER, &options.image, args)
         }],
         ..PodSpec::default()
     }

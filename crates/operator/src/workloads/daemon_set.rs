@@ -4,6 +4,7 @@
 
 use super::pod_spec::{
     BackupTarget, OptionalSecret, backup_pod, layout_affinity, pod_template, retention_flags,
+    selector, workload_metadata,
 };
 use super::secure_metrics::{self, SERVER_PORT, add_to};
 use crate::options::OperatorOptions;
@@ -19,10 +20,9 @@ use cluster_client::object_names::{
 use k8s_openapi::api::apps::v1::{
     DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use platform::NodeFileLayout;
-use platform::Platform;
+use platform::{NodeFileLayout, Platform};
 use policy::retention::tiers::TieredRetentionSettings;
 use std::collections::BTreeMap;
 
@@ -91,18 +91,14 @@ pub(crate) fn daemon_set(
         labels.insert(NODE_LAYOUT_LABEL.into(), layout.name().into());
     }
     DaemonSet {
-        metadata: ObjectMeta {
-            name: Some(daemon_set_name(by_label)),
-            namespace: Some(cluster.namespace.clone()),
-            labels: Some(labels.clone()),
-            owner_references: Some(owner.into_iter().cloned().collect()),
-            ..ObjectMeta::default()
-        },
+        metadata: workload_metadata(
+            daemon_set_name(by_label),
+            &cluster.namespace,
+            &labels,
+            owner,
+        ),
         spec: Some(DaemonSetSpec {
-            selector: LabelSelector {
-                match_labels: Some(labels.clone()),
-                ..LabelSelector::default()
-            },
+            selector: selector(&labels),
             update_strategy: Some(DaemonSetUpdateStrategy {
                 type_: Some("RollingUpdate".into()),
                 rolling_update: Some(RollingUpdateDaemonSet {
@@ -112,7 +108,7 @@ pub(crate) fn daemon_set(
                     ..RollingUpdateDaemonSet::default()
                 }),
             }),
-            template: pod_template(labels, pod),
+            template: pod_template(&labels, pod),
             ..DaemonSetSpec::default()
         }),
         ..DaemonSet::default()
@@ -158,7 +154,7 @@ mod tests {
             has_etcd_user: false,
             namespace: "ns".into(),
             external: false,
-            api_problems: cluster_client::crd_compatibility::CrdIncompatibilities::default(),
+            etcd_backup_problem: None,
             group: cluster_api::api_group::ApiGroup::default(),
         };
         let set = daemon_set(

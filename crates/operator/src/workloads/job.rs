@@ -4,7 +4,8 @@
 //! make the other appear to have failed too.
 
 use super::pod_spec::{
-    BackupTarget, backup_pod, live_node_tolerations, node_affinity, pod_template, retention_flags,
+    BackupTarget, Labels, backup_pod, labeled, live_node_tolerations, node_affinity, pod_template,
+    retention_flags, workload_metadata,
 };
 use crate::options::OperatorOptions;
 use cluster_api::api_group::ApiGroup;
@@ -78,19 +79,12 @@ pub(crate) fn job(
     let annotations = settings
         .node
         .map(|node| (NODE_ANNOTATION.to_string(), node.to_string()));
+    let owner = request.controller_owner_ref(&settings.group);
     let metadata = ObjectMeta {
-        name: Some(name),
-        namespace: Some(settings.namespace.into()),
         annotations: Some(annotations.into_iter().collect()),
-        owner_references: Some(
-            request
-                .controller_owner_ref(&settings.group)
-                .into_iter()
-                .collect(),
-        ),
-        ..ObjectMeta::default()
+        ..workload_metadata(name, settings.namespace, &labels, owner.as_ref())
     };
-    job_without_retries(metadata, labels, pod)
+    job_without_retries(metadata, &labels, pod)
 }
 
 /// Builds an on-demand Job for a node from the pod template of its backup server.
@@ -112,13 +106,13 @@ pub(crate) fn on_demand_job(set: &DaemonSet, node: &str) -> Job {
         ]);
     }
     let name = shorten_name(&format!("on-demand-{node}"), MAX_LABEL_CHARS - 6);
+    let labels = BTreeMap::from([("app".to_string(), JOB_APP.to_string())]);
     let metadata = ObjectMeta {
         generate_name: Some(format!("{name}-")),
         annotations: Some(BTreeMap::from([(NODE_ANNOTATION.into(), node.into())])),
-        ..ObjectMeta::default()
+        ..labeled(&labels)
     };
-    let labels = BTreeMap::from([("app".to_string(), JOB_APP.to_string())]);
-    let mut job = job_without_retries(metadata, labels, pod);
+    let mut job = job_without_retries(metadata, &labels, pod);
     if let Some(spec) = &mut job.spec {
         spec.ttl_seconds_after_finished = Some(ON_DEMAND_JOB_TTL_S);
     }
@@ -126,18 +120,11 @@ pub(crate) fn on_demand_job(set: &DaemonSet, node: &str) -> Job {
 }
 
 /// Builds a Job without retries. The user or the CronJob's pod requests a failed backup again.
-fn job_without_retries(
-    metadata: ObjectMeta,
-    labels: BTreeMap<String, String>,
-    mut pod: PodSpec,
-) -> Job {
+fn job_without_retries(metadata: ObjectMeta, labels: &Labels, mut pod: PodSpec) -> Job {
     pod.restart_policy = Some("Never".into());
     pod.active_deadline_seconds = Some(JOB_TIMEOUT_S);
     Job {
-        metadata: ObjectMeta {
-            labels: Some(labels.clone()),
-            ..metadata
-        },
+        metadata,
         spec: Some(JobSpec {
             backoff_limit: Some(0),
             active_deadline_seconds: Some(JOB_TIMEOUT_S + JOB_MARGIN_S),

@@ -2,8 +2,7 @@
 
 use crate::options::OperatorOptions;
 use cluster_client::host_mounts::{NODE_LAYOUT_LABEL, PodHostAccess};
-use cluster_client::object_names::CONTROL_PLANE_ROLE_LABELS;
-use cluster_client::object_names::{AGENT_ACCOUNT, HOST_BACKUP_DIR};
+use cluster_client::object_names::{AGENT_ACCOUNT, CONTROL_PLANE_ROLE_LABELS, HOST_BACKUP_DIR};
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, EnvVar, EnvVarSource, HostPathVolumeSource, NodeAffinity,
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectFieldSelector,
@@ -12,7 +11,7 @@ use k8s_openapi::api::core::v1::{
     SecurityContext, Toleration, Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::api::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use platform::{HostMount, NodeFileLayout};
 use policy::retention::rules::RetentionLimit;
 use std::collections::BTreeMap;
@@ -25,6 +24,13 @@ const MEMORY_LIMIT: &str = "128Mi";
 
 /// Allows reading any user's files, but not modifying them.
 pub(crate) const READ_CAPABILITY: &str = "DAC_READ_SEARCH";
+
+const CONTROL_PLANE_TAINTS: [&str; 4] = [
+    "node-role.kubernetes.io/control-plane",
+    "node-role.kubernetes.io/etcd",
+    "node-role.kubernetes.io/master",
+    "CriticalAddonsOnly",
+];
 
 /// Where a pod stores its backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +103,7 @@ pub(crate) struct OptionalSecret {
 
 impl OptionalSecret {
     /// Returns a projected volume, a type that OpenShift's SCCs already allow for account tokens.
-    pub(crate) fn volume(&self) -> Volume {
+    fn volume(&self) -> Volume {
         let secret = SecretProjection {
             name: self.secret.into(),
             optional: Some(true),
@@ -116,16 +122,12 @@ impl OptionalSecret {
         }
     }
 
-    pub(crate) fn volume_mount(&self) -> VolumeMount {
-        volume_mount(self.volume, self.mount, true)
-    }
-
     /// Mounts the Secret in all containers of a pod.
     pub(crate) fn add_to(&self, pod: &mut PodSpec) {
         pod.volumes.get_or_insert_default().push(self.volume());
         for container in &mut pod.containers {
             let mounts = container.volume_mounts.get_or_insert_default();
-            mounts.push(self.volume_mount());
+            mounts.push(volume_mount(self.volume, self.mount, true));
         }
     }
 }
@@ -144,20 +146,56 @@ pub(crate) fn retention_flags(policy: RetentionLimit) -> Vec<String> {
     }
 }
 
-pub(crate) fn backup_resources() -> ResourceRequirements {
-    ResourceRequirements {
-        requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
-        limits: Some(quantities(&[("memory", MEMORY_LIMIT)])),
-        ..ResourceRequirements::default()
+/// Builds an unprivileged container with the resources that a backup needs.
+pub(crate) fn backup_container(name: &str, image: &str, args: Vec<String>) -> Container {
+    Container {
+        name: name.into(),
+        image: Some(image.into()),
+        args: Some(args),
+        termination_message_policy: Some("FallbackToLogsOnError".into()),
+        resources: Some(ResourceRequirements {
+            requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
+            limits: Some(quantities(&[("memory", MEMORY_LIMIT)])),
+            ..ResourceRequirements::default()
+        }),
+        security_context: Some(restricted_security_context(&[])),
+        ..Container::default()
     }
 }
 
-pub(crate) fn pod_template(labels: BTreeMap<String, String>, pod: PodSpec) -> PodTemplateSpec {
+pub(crate) type Labels = BTreeMap<String, String>;
+
+pub(crate) fn labeled(labels: &Labels) -> ObjectMeta {
+    ObjectMeta {
+        labels: Some(labels.clone()),
+        ..ObjectMeta::default()
+    }
+}
+
+pub(crate) fn workload_metadata(
+    name: String,
+    namespace: &str,
+    labels: &Labels,
+    owner: Option<&OwnerReference>,
+) -> ObjectMeta {
+    ObjectMeta {
+        name: Some(name),
+        namespace: Some(namespace.into()),
+        owner_references: Some(owner.into_iter().cloned().collect()),
+        ..labeled(labels)
+    }
+}
+
+pub(crate) fn selector(labels: &Labels) -> LabelSelector {
+    LabelSelector {
+        match_labels: Some(labels.clone()),
+        match_expressions: None,
+    }
+}
+
+pub(crate) fn pod_template(labels: &Labels, pod: PodSpec) -> PodTemplateSpec {
     PodTemplateSpec {
-        metadata: Some(ObjectMeta {
-            labels: Some(labels),
-            ..ObjectMeta::default()
-        }),
+        metadata: Some(labeled(labels)),
         spec: Some(pod),
     }
 }
@@ -275,11 +313,6 @@ pub(crate) fn runtime_seccomp() -> SeccompProfile {
     }
 }
 
-/// Tolerates every taint, because taints must not stop backups.
-pub(crate) fn tolerate_all_taints() -> Vec<Toleration> {
-    vec![toleration(None, None)]
-}
-
 /// Tolerates taints with this key and effect. `None` matches any.
 fn toleration(key: Option<&str>, effect: Option<&str>) -> Toleration {
     Toleration {
@@ -294,17 +327,14 @@ fn toleration(key: Option<&str>, effect: Option<&str>) -> Toleration {
 /// wait forever.
 pub(crate) fn live_node_tolerations() -> Vec<Toleration> {
     let keys = [
-        "node-role.kubernetes.io/control-plane",
-        "node-role.kubernetes.io/etcd",
-        "node-role.kubernetes.io/master",
-        "CriticalAddonsOnly",
         "node.kubernetes.io/disk-pressure",
         "node.kubernetes.io/memory-pressure",
         "node.kubernetes.io/network-unavailable",
         "node.kubernetes.io/pid-pressure",
         "node.kubernetes.io/unschedulable",
     ];
-    keys.map(|key| toleration(Some(key), None)).into()
+    let keys = CONTROL_PLANE_TAINTS.into_iter().chain(keys);
+    keys.map(|key| toleration(Some(key), None)).collect()
 }
 
 /// Returns tolerations for a pod with a volume. They cover control-plane and not-ready taints, but
@@ -315,13 +345,10 @@ pub(crate) fn in_service_tolerations() -> Vec<Toleration> {
         .map(|effect| toleration(None, Some(effect)))
         .to_vec();
     let keys = [
-        "node-role.kubernetes.io/control-plane",
-        "node-role.kubernetes.io/etcd",
-        "node-role.kubernetes.io/master",
-        "CriticalAddonsOnly",
         "node.kubernetes.io/not-ready",
         "node.kubernetes.io/unreachable",
     ];
+    let keys = CONTROL_PLANE_TAINTS.into_iter().chain(keys);
     tolerations.extend(keys.map(|key| toleration(Some(key), Some("NoExecute"))));
     tolerations
 }
@@ -356,7 +383,8 @@ pub(crate) fn backup_pod(
     PodSpec {
         // A broken pod network must not stop backups.
         host_network: Some(true),
-        tolerations: Some(tolerate_all_taints()),
+        // Tolerate every taint, because taints must not stop backups.
+        tolerations: Some(vec![toleration(None, None)]),
         // This class prevents eviction under disk pressure. With `system-node-critical`, the OOM
         // killer would protect this pod as much as etcd, which must outlive it.
         priority_class_name: Some("system-cluster-critical".into()),
@@ -365,15 +393,10 @@ pub(crate) fn backup_pod(
         security_context: Some(host_reader_security_context()),
         affinity: Some(control_plane_affinity()),
         containers: vec![Container {
-            name: container.into(),
-            image: Some(options.image.clone()),
-            args: Some(args),
             env: Some(vec![field_ref_env_var("NODE_NAME", "spec.nodeName")]),
-            termination_message_policy: Some("FallbackToLogsOnError".into()),
-            resources: Some(backup_resources()),
             security_context: Some(restricted_security_context(capabilities)),
             volume_mounts: Some(mounts),
-            ..Container::default()
+            ..backup_container(container, &options.image, args)
         }],
         volumes: Some(volumes),
         ..PodSpec::default()

@@ -1,7 +1,7 @@
 //! Configures a pod to serve metrics over TLS on an additional port.
 
 use super::pod_spec::{OptionalSecret, field_ref_env_var};
-use k8s_openapi::api::core::v1::{EnvVar, PodSpec};
+use k8s_openapi::api::core::v1::PodSpec;
 
 pub(crate) const OPERATOR_PORT: u16 = 8443;
 /// The backup servers' host port. Prometheus runs on other nodes, and OpenShift's firewalls only
@@ -31,14 +31,11 @@ pub(crate) fn flags(port: u16) -> [String; 3] {
     ]
 }
 
-fn pod_ip_env_var() -> EnvVar {
-    field_ref_env_var(POD_IP_VARIABLE, "status.podIP")
-}
-
 /// Adds the certificate volume and environment variable that the flags refer to.
 pub(crate) fn add_to(pod: &mut PodSpec) {
     CERTIFICATE.add_to(pod);
     for container in &mut pod.containers {
-        container.env.get_or_insert_default().push(pod_ip_env_var());
+        let pod_ip = field_ref_env_var(POD_IP_VARIABLE, "status.podIP");
+        container.env.get_or_insert_default().push(pod_ip);
     }
 }

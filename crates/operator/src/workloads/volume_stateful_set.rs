@@ -1,29 +1,35 @@
-//! Builds the single-pod StatefulSet that copies a node's backups to a volume.
+//! Builds the single-pod StatefulSet that copies a node's backups to a volume, and the temporary
+//! pod that reads the volume of a lost node.
 //!
-//! Each node has its own, because scaling down a shared one would remove the highest-numbered pod
-//! instead of the removed node's pod.
+//! Each node has its own StatefulSet, because scaling down a shared one would remove the
+//! highest-numbered pod instead of the removed node's pod.
 
 use super::pod_spec::{
-    backup_resources, host_path_volume, host_reader_security_context, in_service_tolerations,
-    node_affinity, pod_template, quantities, restricted_security_context, retention_flags,
-    volume_mount,
+    Labels, backup_container, exclude_node_affinity, host_path_volume,
+    host_reader_security_context, in_service_tolerations, labeled, node_affinity, pod_template,
+    pvc_volume, quantities, restricted_security_context, retention_flags, runtime_seccomp,
+    selector, volume_mount, workload_metadata,
 };
 use crate::options::OperatorOptions;
-use cluster_client::object_names::volume_set_name;
 use cluster_client::object_names::{
     AGENT_ACCOUNT, BACKUP_VOLUME, HOST_BACKUP_DIR, MAX_LABEL_CHARS, NODE_ANNOTATION, VOLUME_APP,
-    VOLUME_CONTAINER, VOLUME_MOUNT, shorten_name,
+    VOLUME_CONTAINER, VOLUME_MOUNT, shorten_name, volume_set_name,
 };
 use k8s_openapi::api::apps::v1::{
     StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
 };
 use k8s_openapi::api::core::v1::{
-    Container, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodSpec,
+    Container, PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod, PodSecurityContext, PodSpec,
     VolumeResourceRequirements,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use policy::retention::rules::RetentionLimit;
 use std::collections::BTreeMap;
+
+/// The reader pod's `app` label.
+const READER_APP: &str = "etcd-backup-volume-reader";
+/// The reader pod's lifetime, in case its creator fails to delete it. This also limits an export.
+const READER_DEADLINE_S: i64 = 3 * 3600;
 
 /// The storage settings for all backup volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,23 +64,16 @@ pub(crate) fn volume_stateful_set(
     };
     StatefulSet {
         metadata: ObjectMeta {
-            name: Some(volume_set_name(node)),
-            namespace: Some(namespace.into()),
-            labels: Some(labels.clone()),
             annotations: Some(annotations.clone()),
-            owner_references: Some(owner.into_iter().cloned().collect()),
-            ..ObjectMeta::default()
+            ..workload_metadata(volume_set_name(node), namespace, &labels, owner)
         },
         spec: Some(StatefulSetSpec {
             replicas: Some(1),
             service_name: Some(VOLUME_APP.into()),
-            selector: LabelSelector {
-                match_labels: Some(labels.clone()),
-                ..LabelSelector::default()
-            },
+            selector: selector(&labels),
             persistent_volume_claim_retention_policy: Some(retained),
             volume_claim_templates: Some(vec![claim(volume, &labels, &annotations)]),
-            template: pod_template(labels, pod(options, node, policy)),
+            template: pod_template(&labels, pod(options, node, policy)),
             ..StatefulSetSpec::default()
         }),
         ..StatefulSet::default()
@@ -83,7 +82,7 @@ pub(crate) fn volume_stateful_set(
 
 fn claim(
     volume: &VolumeClaimSettings,
-    labels: &BTreeMap<String, String>,
+    labels: &Labels,
     annotations: &BTreeMap<String, String>,
 ) -> PersistentVolumeClaim {
     let mode = if volume.read_write_once_pod {
@@ -94,9 +93,8 @@ fn claim(
     PersistentVolumeClaim {
         metadata: ObjectMeta {
             name: Some(BACKUP_VOLUME.into()),
-            labels: Some(labels.clone()),
             annotations: Some(annotations.clone()),
-            ..ObjectMeta::default()
+            ..labeled(labels)
         },
         spec: Some(PersistentVolumeClaimSpec {
             access_modes: Some(vec![mode.into()]),
@@ -129,21 +127,55 @@ fn pod(options: &OperatorOptions, node: &str, policy: RetentionLimit) -> PodSpec
         security_context: Some(host_reader_security_context()),
         affinity: Some(node_affinity(node)),
         containers: vec![Container {
-            name: VOLUME_CONTAINER.into(),
-            image: Some(options.image.clone()),
-            args: Some(args),
-            termination_message_policy: Some("FallbackToLogsOnError".into()),
-            resources: Some(backup_resources()),
-            security_context: Some(restricted_security_context(&[])),
             volume_mounts: Some(vec![
                 volume_mount("backups", HOST_BACKUP_DIR, true),
                 volume_mount(BACKUP_VOLUME, VOLUME_MOUNT, false),
             ]),
-            ..Container::default()
+            ..backup_container(VOLUME_CONTAINER, &options.image, args)
         }],
         // The backup server creates this directory. Talos's kubelet cannot see it, so set no type.
         volumes: Some(vec![host_path_volume("backups", HOST_BACKUP_DIR, "")]),
         ..PodSpec::default()
+    }
+}
+
+/// Builds an idle pod in which commands can be run, on a node other than `lost_node`.
+pub(crate) fn volume_reader_pod(image: &str, pvc: &str, lost_node: &str) -> Pod {
+    Pod {
+        metadata: ObjectMeta {
+            generate_name: Some(format!("{READER_APP}-")),
+            labels: Some(BTreeMap::from([("app".into(), READER_APP.into())])),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PodSpec {
+            restart_policy: Some("Never".into()),
+            active_deadline_seconds: Some(READER_DEADLINE_S),
+            tolerations: Some(in_service_tolerations()),
+            affinity: Some(exclude_node_affinity(lost_node)),
+            // The account is only used for its pull secrets.
+            service_account_name: Some(AGENT_ACCOUNT.into()),
+            automount_service_account_token: Some(false),
+            security_context: Some(PodSecurityContext {
+                run_as_user: Some(0),
+                seccomp_profile: Some(runtime_seccomp()),
+                ..PodSecurityContext::default()
+            }),
+            containers: vec![Container {
+                name: VOLUME_CONTAINER.into(),
+                image: Some(image.into()),
+                args: Some(vec![
+                    "backup-server".into(),
+                    "--enabled=false".into(),
+                    format!("--backup-path={VOLUME_MOUNT}"),
+                ]),
+                security_context: Some(restricted_security_context(&[])),
+                volume_mounts: Some(vec![volume_mount(BACKUP_VOLUME, VOLUME_MOUNT, true)]),
+                ..Container::default()
+            }],
+            volumes: Some(vec![pvc_volume(BACKUP_VOLUME, pvc)]),
+            ..PodSpec::default()
+        }),
+        ..Pod::default()
     }
 }
 
