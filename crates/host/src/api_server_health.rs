@@ -2,9 +2,8 @@
 //!
 //! The request uses the etcd client's channel type, which avoids a second HTTP client.
 
-use etcd_client::ConnectionConfig;
-use etcd_client::MemberError;
 use etcd_client::channel::{DIAL_TIMEOUT, format_error_chain, open};
+use etcd_client::{ConnectionConfig, MemberError};
 use std::future::poll_fn;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
@@ -28,11 +27,10 @@ pub async fn check_readiness(connection: &ConnectionConfig) -> Result<Option<u16
             .status();
         Ok((!status.is_success()).then_some(status.as_u16()))
     };
-    let timeout = DIAL_TIMEOUT;
-    let response = tokio::time::timeout(timeout, probe).await;
+    let response = tokio::time::timeout(DIAL_TIMEOUT, probe).await;
     response.map_err(|_| MemberError::Timeout {
         endpoint: connection.endpoint.clone(),
         request: "the /readyz request",
-        within: timeout,
+        within: DIAL_TIMEOUT,
     })?
 }

@@ -92,9 +92,8 @@ pub fn create_archive(
             children.retain(|path| !(is_top_level && path.ends_with(EXCLUDED_DIR)));
             children.sort_by(|left, right| right.cmp(left));
             pending.extend(children);
-            let mut header = tar_header(&metadata);
+            let mut header = tar_header(&metadata, 0);
             header.set_entry_type(tar::EntryType::Directory);
-            header.set_size(0);
             tar.append_data(&mut header, &name, io::empty())?;
         } else if metadata.is_symlink() {
             let Some(target) = ok_or_record(&path, std::fs::read_link(&path), &mut summary) else {
@@ -108,9 +107,8 @@ pub fn create_archive(
                     format!("symlink target {target} is not in the archive"),
                 );
             }
-            let mut header = tar_header(&metadata);
+            let mut header = tar_header(&metadata, 0);
             header.set_entry_type(tar::EntryType::Symlink);
-            header.set_size(0);
             tar.append_link(&mut header, &name, target)?;
         } else if metadata.is_file() {
             let remaining_bytes = MAX_TOTAL_BYTES.saturating_sub(summary.bytes);
@@ -119,8 +117,7 @@ pub fn create_archive(
                 continue;
             };
             summary.bytes += content.len() as u64;
-            let mut header = tar_header(&metadata);
-            header.set_size(content.len() as u64);
+            let mut header = tar_header(&metadata, content.len() as u64);
             tar.append_data(&mut header, &name, content.as_slice())?;
         } else {
             continue;
@@ -189,15 +186,16 @@ fn resolve_link_target(root: &Path, link: &Path, target: &Path) -> PathBuf {
     resolved
 }
 
-fn tar_header(metadata: &Metadata) -> tar::Header {
+fn tar_header(metadata: &Metadata, size: u64) -> tar::Header {
     let mut header = tar::Header::new_gnu();
     header.set_metadata_in_mode(metadata, tar::HeaderMode::Complete);
+    header.set_size(size);
     // The tar format has no times before 1970.
     header.set_mtime(metadata.mtime().try_into().unwrap_or_default());
     header
 }
 
-/// Returns the value, or records in `archived` that the file was removed or is unreadable.
+/// Returns the value, or records in `summary` that the file was removed or is unreadable.
 fn ok_or_record<T>(
     path: &Path,
     result: io::Result<T>,

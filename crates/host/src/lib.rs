@@ -1,11 +1,5 @@
-//! Reads the node on which an etcd member runs.
-//!
-//! - [`host_root`]: the node's files, whose root directory can be mounted elsewhere.
-//! - [`local_address`]: which addresses belong to the node.
-//! - [`certificate_check`]: whether clients will accept its certificates.
-//! - [`api_server_health`]: whether its API server is serving.
-//! - [`control_plane_archive`]: the archive of its control-plane files.
-//! - [`memory_guard`], [`sandbox`]: limit this process's memory, system calls and file access.
+//! Reads the files, addresses and certificates of the node on which an etcd member runs, and limits
+//! this process's memory, system calls and file access.
 
 pub mod api_server_health;
 pub mod certificate_check;

@@ -4,11 +4,6 @@
 //! certificates and runs credential plugins, and its errors contain passwords. This crate replaces
 //! those parts and returns an ordinary [`kube::Client`]. Each file names the part of client-go
 //! v0.37 whose behavior it follows.
-//!
-//! - `loader`, `connection_settings`: the kubeconfig files, and what the flags select from them.
-//! - `proxy`, `tls`, `http_transport`: the connection.
-//! - `credentials`, `exec_plugin`, `oidc`: the user's identity.
-//! - `client_factory`: puts them together.
 
 mod client_factory;
 mod connection_settings;

@@ -1,8 +1,5 @@
 //! Parses the command line of `etcd-lifeboat`, which is also the kubectl plugin, and runs the
 //! command. A renamed command keeps its released name as a hidden alias.
-//!
-//! - `cli`: shared flags, grouped help, output, color and prompts.
-//! - `commands`: the subcommands.
 
 mod cli;
 mod commands;
@@ -338,16 +335,12 @@ fn raise_open_files_limit() {
 }
 
 fn to_exit_code(result: anyhow::Result<u8>) -> ExitCode {
-    match result {
-        Ok(code) => ExitCode::from(code),
-        Err(error) => {
-            output::error(&output::with_causes(&error));
-            let is_usage = error.is::<exit_code::UsageError>();
-            ExitCode::from(if is_usage {
-                exit_code::USAGE
-            } else {
-                exit_code::FAILURE
-            })
+    ExitCode::from(result.unwrap_or_else(|error| {
+        output::error(&output::with_causes(&error));
+        if error.is::<exit_code::UsageError>() {
+            exit_code::USAGE
+        } else {
+            exit_code::FAILURE
         }
-    }
+    }))
 }

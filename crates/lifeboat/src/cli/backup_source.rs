@@ -1,6 +1,6 @@
 //! Resolves a backup argument: a name, a path, or an off-site URL such as `s3://BUCKET/PREFIX`.
 
-use crate::cli::prompt;
+use crate::cli::{output, prompt};
 use restore::{
     INCARNATION_PROMPT, LATEST, RecoveryTarget, ResolvedRecoveryPoint, SelectedSnapshot,
     resolve_recovery_point, resolve_snapshot,
@@ -10,7 +10,6 @@ use std::path::Path;
 
 #[cfg(feature = "offsite")]
 use {
-    super::output,
     super::progress_bar::TerminalProgress,
     crate::cli::signal_guard::SignalGuard,
     backup::stop_signal::StopSignalMonitor,
@@ -49,6 +48,15 @@ pub(crate) struct ResolvedSource {
     _fetched: Option<TempDownload>,
 }
 
+impl ResolvedSource {
+    /// Prints why `latest` selected this backup, if it did.
+    pub(crate) fn explain_latest(&self) {
+        if let Some(latest) = &self.selected.latest {
+            output::note(&latest.reason);
+        }
+    }
+}
+
 impl SourceArgs {
     /// Resolves `text` to a snapshot. An off-site backup is downloaded to a hidden directory in
     /// `dir`.
@@ -62,7 +70,7 @@ impl SourceArgs {
     }
 
     /// Like `resolve`, but selects an off-site backup no later than `target`.
-    #[cfg(feature = "offsite")]
+    #[cfg_attr(not(feature = "offsite"), allow(unused_variables))]
     fn resolve_before(
         &self,
         text: &OsStr,
@@ -71,59 +79,17 @@ impl SourceArgs {
         target: Option<RecoveryTarget>,
     ) -> anyhow::Result<ResolvedSource> {
         // A path may be arbitrary bytes, but a URL must be UTF-8.
-        let remote = text
-            .to_str()
-            .map(|text| OffsiteBackupUrl::parse(text, target));
-        let Some(remote) = remote.transpose()?.flatten() else {
-            return Ok(ResolvedSource {
-                selected: disambiguate_latest(resolve_snapshot(text, root)?, root)?,
-                url: None,
-                _fetched: None,
-            });
-        };
-        let scratch = durable_file::create_dir_all(dir)
-            .and_then(|()| HiddenStagingDir::create(dir, "", DOWNLOAD_DIR_PREFIX, str::is_empty));
-        let scratch = scratch.map_err(|error| {
-            anyhow::anyhow!("cannot create a directory in {}: {error}", dir.display())
-        })?;
-        let fetched = TempDownload(scratch);
-        let (path, url) = match remote.download_foreign_snapshot(&fetched.0.path)? {
-            Some(snapshot) => (snapshot, None),
-            None => {
-                let path = remote.download_to(self.offsite_key.as_deref(), &fetched.0.path);
-                let path = path.map_err(|error| match error.downcast_ref() {
-                    Some(FetchError::Write { .. }) => anyhow::anyhow!(
-                        "{error}\nOff-site backups are downloaded to a temporary directory \
-                         under {}. To use another disk, run `etcd-lifeboat offsite fetch \
-                         --to DIR`, then pass the downloaded backup's path instead of the \
-                         URL.",
-                        dir.display()
-                    ),
-                    _ => error,
-                })?;
-                let url = remote.exact_url(&path);
-                (path, url)
-            }
-        };
+        #[cfg(feature = "offsite")]
+        if let Some(text) = text.to_str()
+            && let Some(remote) = OffsiteBackupUrl::parse(text, target)?
+        {
+            return remote.download_temporarily(self.offsite_key.as_deref(), root, dir);
+        }
         Ok(ResolvedSource {
-            selected: resolve_snapshot(&path, root)?,
-            url,
-            _fetched: Some(fetched),
-        })
-    }
-
-    #[cfg(not(feature = "offsite"))]
-    fn resolve_before(
-        &self,
-        text: &OsStr,
-        root: &Path,
-        _: &Path,
-        _: Option<RecoveryTarget>,
-    ) -> anyhow::Result<ResolvedSource> {
-        let selected = disambiguate_latest(resolve_snapshot(text, root)?, root)?;
-        Ok(ResolvedSource {
-            selected,
+            selected: disambiguate_latest(resolve_snapshot(text, root)?, root)?,
             url: None,
+            #[cfg(feature = "offsite")]
+            _fetched: None,
         })
     }
 
@@ -152,49 +118,17 @@ impl SourceArgs {
 
     /// Downloads an off-site backup into the backup directory, where it remains, and returns its
     /// path. Returns `text` unchanged if it is not a URL.
-    #[cfg(feature = "offsite")]
+    #[cfg_attr(not(feature = "offsite"), allow(unused_variables))]
     pub(crate) fn download_if_url(
         &self,
         text: &str,
         root: &Path,
         target: Option<RecoveryTarget>,
     ) -> anyhow::Result<String> {
-        let Some(remote) = OffsiteBackupUrl::parse(text, target)? else {
-            return Ok(text.into());
-        };
-        durable_file::create_dir_all(root)
-            .map_err(|error| anyhow::anyhow!("cannot create {}: {error}", root.display()))?;
-        let path = match remote.download_to(self.offsite_key.as_deref(), root) {
-            // Already downloaded, for example by a --dry-run.
-            Err(error) => match error.downcast::<FetchError>()? {
-                FetchError::AlreadyDownloaded { path } => path,
-                // Another node may have taken a backup in the same second.
-                FetchError::Transfer(TransferError::AlreadyExists { path }) => anyhow::bail!(
-                    "cannot download the backup: {} already contains a different backup. \
-                     Run `etcd-lifeboat offsite fetch --to DIR` to download it to another \
-                     directory, then pass its path instead of the URL",
-                    path.display()
-                ),
-                other => return Err(other.into()),
-            },
-            Ok(path) => path,
-        };
-        let path = path.into_os_string().into_string();
-        path.map_err(|path| {
-            anyhow::anyhow!(
-                "the path {} is not valid UTF-8; use a different directory",
-                path.display()
-            )
-        })
-    }
-
-    #[cfg(not(feature = "offsite"))]
-    pub(crate) fn download_if_url(
-        &self,
-        text: &str,
-        _: &Path,
-        _: Option<RecoveryTarget>,
-    ) -> anyhow::Result<String> {
+        #[cfg(feature = "offsite")]
+        if let Some(remote) = OffsiteBackupUrl::parse(text, target)? {
+            return remote.download_permanently(self.offsite_key.as_deref(), root);
+        }
         Ok(text.into())
     }
 }
@@ -291,10 +225,7 @@ impl<'n> OffsiteBackupUrl<'n> {
         if !text.contains("://") {
             return Ok(None);
         }
-        let (store, fragment) = match text.split_once('#') {
-            Some((store, fragment)) => (store, Some(fragment)),
-            None => (text, None),
-        };
+        let (store, fragment) = text.split_once('#').unzip();
         let is_backup = |fragment: &&str| {
             // The name may have a revision suffix.
             let name = fragment
@@ -310,11 +241,75 @@ impl<'n> OffsiteBackupUrl<'n> {
             ),
         };
         Ok(Some(OffsiteBackupUrl {
-            store: store.parse()?,
+            store: store.unwrap_or(text).parse()?,
             backup,
             node,
             target,
         }))
+    }
+
+    fn download_temporarily(
+        &self,
+        key: Option<&Path>,
+        root: &Path,
+        dir: &Path,
+    ) -> anyhow::Result<ResolvedSource> {
+        let scratch = durable_file::create_dir_all(dir)
+            .and_then(|()| HiddenStagingDir::create(dir, "", DOWNLOAD_DIR_PREFIX, str::is_empty));
+        let scratch = scratch.map_err(|error| {
+            anyhow::anyhow!("cannot create a directory in {}: {error}", dir.display())
+        })?;
+        let fetched = TempDownload(scratch);
+        let (path, url) = match self.download_foreign_snapshot(&fetched.0.path)? {
+            Some(snapshot) => (snapshot, None),
+            None => {
+                let path = self.download_to(key, &fetched.0.path);
+                let path = path.map_err(|error| match error.downcast_ref() {
+                    Some(FetchError::Write { .. }) => anyhow::anyhow!(
+                        "{error}\nOff-site backups are downloaded to a temporary directory \
+                         under {}. To use another disk, run `etcd-lifeboat offsite fetch \
+                         --to DIR`, then pass the downloaded backup's path instead of the \
+                         URL.",
+                        dir.display()
+                    ),
+                    _ => error,
+                })?;
+                let url = self.exact_url(&path);
+                (path, url)
+            }
+        };
+        Ok(ResolvedSource {
+            selected: resolve_snapshot(&path, root)?,
+            url,
+            _fetched: Some(fetched),
+        })
+    }
+
+    fn download_permanently(&self, key: Option<&Path>, root: &Path) -> anyhow::Result<String> {
+        durable_file::create_dir_all(root)
+            .map_err(|error| anyhow::anyhow!("cannot create {}: {error}", root.display()))?;
+        let path = match self.download_to(key, root) {
+            // Already downloaded, for example by a --dry-run.
+            Err(error) => match error.downcast::<FetchError>()? {
+                FetchError::AlreadyDownloaded { path } => path,
+                // Another node may have taken a backup in the same second.
+                FetchError::Transfer(TransferError::AlreadyExists { path }) => anyhow::bail!(
+                    "cannot download the backup: {} already contains a different backup. \
+                     Run `etcd-lifeboat offsite fetch --to DIR` to download it to another \
+                     directory, then pass its path instead of the URL",
+                    path.display()
+                ),
+                other => return Err(other.into()),
+            },
+            Ok(path) => path,
+        };
+        let path = path.into_os_string().into_string();
+        path.map_err(|path| {
+            anyhow::anyhow!(
+                "the path {} is not valid UTF-8; use a different directory",
+                path.display()
+            )
+        })
     }
 
     /// Returns the exact URL of a downloaded backup. The URL as given could select a different

@@ -15,6 +15,6 @@ pub(crate) fn success_if(condition: bool) -> u8 {
 #[error("{0}")]
 pub(crate) struct UsageError(String);
 
-pub(crate) fn usage_error(message: impl Into<String>) -> anyhow::Error {
-    UsageError(message.into()).into()
+pub(crate) fn usage_error(message: impl ToString) -> anyhow::Error {
+    UsageError(message.to_string()).into()
 }

@@ -1,5 +1,4 @@
-//! Provides what the commands share: argument handling (`flags`, `backup_source`, `help`), terminal I/O
-//! (`output`, `prompt`, `progress_bar`), `logging`, `exit_code` and `async_runtime`.
+//! Provides what the commands share: argument handling, terminal I/O and process setup.
 
 pub(crate) mod async_runtime;
 pub(crate) mod backup_source;

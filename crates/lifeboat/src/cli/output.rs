@@ -3,6 +3,7 @@
 use super::color::Painter;
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
+use std::fmt::Display;
 use std::io::Write;
 use text::escape::printable;
 pub(crate) use text::escape::{json, one_line, size};
@@ -20,6 +21,24 @@ pub(crate) enum Format {
 pub(crate) fn print(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+/// Prints a JSON array item by item, because it may not fit in memory.
+#[derive(Default)]
+pub(crate) struct JsonArray {
+    has_items: bool,
+}
+
+impl JsonArray {
+    pub(crate) fn print(&mut self, item: impl Display) {
+        let separator = if self.has_items { ',' } else { '[' };
+        print(&format!("{separator}\n  {item}"));
+        self.has_items = true;
+    }
+
+    pub(crate) fn finish(self) {
+        print(if self.has_items { "\n]\n" } else { "[]\n" });
+    }
 }
 
 #[cfg(any(feature = "kubernetes", feature = "offsite"))]
@@ -56,6 +75,11 @@ pub(crate) fn truncate(text: &str, max_chars: usize) -> String {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.into(),
     }
+}
+
+/// Formats an optional table cell.
+pub(crate) fn or_dash(text: Option<impl AsRef<str>>) -> String {
+    text.map_or_else(|| "-".into(), |text| one_line(text.as_ref()))
 }
 
 /// Formats a borderless table in kubectl's style.

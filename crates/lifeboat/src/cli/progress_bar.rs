@@ -18,9 +18,7 @@ impl TerminalProgress {
         }
         TerminalProgress(bar)
     }
-}
 
-impl TerminalProgress {
     pub(crate) fn print(&self, line: &str) {
         self.0.suspend(|| eprintln!("{line}"));
     }

@@ -31,14 +31,7 @@ impl Confirmation {
             );
         }
         eprint!("\n{message}\nType {label} ({word}) to continue: ");
-        std::io::stderr()
-            .flush()
-            .context("cannot display the prompt")?;
-        let mut line = String::new();
-        std::io::stdin()
-            .read_line(&mut line)
-            .context("cannot read from standard input")?;
-        if line.trim() != word {
+        if read_answer()?.trim() != word {
             bail!("aborted: input did not match {word}; no changes were made");
         }
         Ok(())
@@ -70,12 +63,8 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
             eprintln!("  {number}  {}", text(option));
         }
         eprint!("Enter a number: ");
-        std::io::stderr()
-            .flush()
-            .context("cannot display the prompt")?;
-        let mut line = String::new();
-        let bytes = std::io::stdin().read_line(&mut line);
-        if bytes.context("cannot read from standard input")? == 0 {
+        let line = read_answer()?;
+        if line.is_empty() {
             bail!("aborted: nothing was selected; no changes were made");
         }
         let number = line.trim().parse::<usize>().ok();
@@ -83,6 +72,16 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
             return Ok(name);
         }
     }
+}
+
+/// Returns the next line of input, which is empty only at the end of the input.
+fn read_answer() -> anyhow::Result<String> {
+    let flushed = std::io::stderr().flush();
+    flushed.context("cannot display the prompt")?;
+    let mut line = String::new();
+    let read = std::io::stdin().read_line(&mut line);
+    read.context("cannot read from standard input")?;
+    Ok(line)
 }
 
 /// Prints a timestamped progress line to standard error.

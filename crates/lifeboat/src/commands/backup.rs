@@ -1,12 +1,11 @@
 //! Implements `etcd-lifeboat backup`.
 
-use crate::cli::async_runtime::runtime;
+use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, RetentionTypeArg};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
-use anyhow::Context;
 use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use backup::{BackupRunError, BackupRunSettings, BackupRunner, PublishedBackup};
 use disk::DiskWatchdog;
@@ -65,7 +64,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    args.node.check().map_err(usage_error)?;
+    let node = args.node.options().map_err(usage_error)?;
     if !is_valid_origin(&args.origin) {
         return Err(usage_error(format!(
             "--origin {:?} is invalid: must be a valid Kubernetes object name (lowercase \
@@ -77,7 +76,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .retention
         .policy(args.kind, DEFAULT_MAX_BACKUPS)
         .map_err(usage_error)?;
-    let instances = args.node.run_settings(&args.origin, Trigger::Command)?;
+    let instances = node.backup_settings(&args.origin, Trigger::Command)?;
     let repository = Repository::create(&args.backup_dir)?;
     if let Err(problem) = sandbox::restrict_writes_to(&args.backup_dir) {
         output::note(&format!(
@@ -88,7 +87,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let bar = TerminalProgress::new();
     let stop = {
         let _guard = runtime.enter();
-        StopSignal::on_signals().context("cannot install signal handlers")?
+        stop_on_signals()?
     };
     let task = BackupTask {
         keep: RetentionConfig::without_tiers(policy),

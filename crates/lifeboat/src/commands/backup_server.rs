@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat backup-server`, which takes verified backups on a schedule.
 
-use crate::cli::async_runtime::runtime;
+use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 #[cfg(feature = "offsite")]
@@ -11,21 +11,16 @@ use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::commands::objects::upgrade_check;
-use anyhow::Context;
 use backup::node_discovery::NodeDiscoveryOptions;
-use backup::stop_signal::StopSignal;
 use host::sandbox;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 #[cfg(feature = "kubernetes")]
 use policy::metadata::is_valid_origin;
 use policy::retention::tiers::{MAX_PERIODS, RetentionConfig, TieredRetentionSettings};
-use policy::schedule::cron;
-use policy::schedule::cron::Schedule;
+use policy::schedule::cron::{self, Schedule};
 use policy::schedule::defrag_window::DefragWindow;
 use repository::directory::DEFAULT_ROOT;
-#[cfg(feature = "offsite")]
-use server::UploadMode;
 use server::backup_server::BackupServerOptions;
 use server::{BackupPlan, ScheduleAndRetention};
 use std::net::SocketAddr;
@@ -123,7 +118,10 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (plan, node) = args.check().map_err(usage_error)?;
     #[cfg(feature = "offsite")]
-    let uploads = args.uploads().map_err(usage_error)?;
+    let uploads = {
+        let zone = TimeZone::get(&args.timezone).unwrap_or(TimeZone::UTC);
+        args.offsite.config(&zone).map_err(usage_error)?
+    };
     if args.dry_run {
         return dry_run(&args, &node);
     }
@@ -156,7 +154,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let serving = AssertUnwindSafe(|| {
         runtime.block_on(async {
-            let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
+            let stop = stop_on_signals()?;
             server::backup_server::run(options, stop).await;
             anyhow::Ok(exit_code::SUCCESS)
         })
@@ -168,12 +166,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 impl Args {
-    #[cfg(feature = "offsite")]
-    fn uploads(&self) -> Result<UploadMode, String> {
-        self.offsite
-            .config(&TimeZone::get(&self.timezone).unwrap_or(TimeZone::UTC))
-    }
-
     /// Validates the flags. The error names the invalid flag and suggests a valid value.
     fn check(&self) -> Result<(BackupPlan, NodeDiscoveryOptions), String> {
         #[cfg(feature = "kubernetes")]
@@ -223,13 +215,7 @@ impl Args {
 }
 
 fn dry_run(args: &Args, node: &NodeDiscoveryOptions) -> anyhow::Result<u8> {
-    let member = match node.find_member() {
-        Ok(member) => member,
-        Err(problem) => {
-            output::error(&problem.to_string());
-            return Ok(exit_code::FAILURE);
-        }
-    };
+    let member = node.find_member()?;
     let text = match args.output {
         output::Format::Json => output::json(&member)?,
         output::Format::Table => {
@@ -243,6 +229,8 @@ fn dry_run(args: &Args, node: &NodeDiscoveryOptions) -> anyhow::Result<u8> {
             };
             let mut not_archived = member.not_archived;
             not_archived.extend(member.missing);
+            let mut schedule = vec![format!("{} {}", args.schedule, args.timezone)];
+            schedule.extend(cron::surprising_schedule_warning(&args.schedule));
             output::table(
                 ["SETTING", "VALUE"],
                 [
@@ -256,15 +244,7 @@ fn dry_run(args: &Args, node: &NodeDiscoveryOptions) -> anyhow::Result<u8> {
                     ["archived".into(), lines(member.resources)],
                     ["not archived".into(), lines(not_archived)],
                     ["backup dir".into(), args.backup_path.display().to_string()],
-                    [
-                        "schedule".into(),
-                        lines(
-                            [format!("{} {}", args.schedule, args.timezone)]
-                                .into_iter()
-                                .chain(cron::surprising_schedule_warning(&args.schedule))
-                                .collect(),
-                        ),
-                    ],
+                    ["schedule".into(), lines(schedule)],
                 ],
             )
         }

@@ -7,7 +7,7 @@ use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::commands::objects::object_output;
 use crate::commands::objects::raw_keys::{
-    JsonArray, RawArgs, base64, escape_bytes, key_range, parse_point_in_time,
+    RawArgs, base64, escape_bytes, key_range, parse_point_in_time,
 };
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use etcd_file::keyspace::KeyDifferenceKind;
@@ -141,7 +141,7 @@ fn diff_raw(
     root: &Path,
     format: Format,
 ) -> anyhow::Result<u8> {
-    let (mut array, mut count) = (JsonArray::default(), 0u64);
+    let (mut array, mut count) = (output::JsonArray::default(), 0u64);
     let warn = object_output::warning_printer();
     let (described, warnings) =
         raw_keys::diff(root, keys, between, &warn, &mut |(key, [old, new])| {
@@ -149,7 +149,7 @@ fn diff_raw(
             let (old, new) = (old.as_deref(), new.as_deref());
             if format == Format::Json {
                 let (key, old, new) = (base64(&key), old.map(base64), new.map(base64));
-                return array.print(&json!({"key": key, "old": old, "new": new}));
+                return array.print(json!({"key": key, "old": old, "new": new}));
             }
             let line = |sign, value: Option<&[u8]>| {
                 value.map(|bytes| format!("{sign} {}\n", escape_bytes(bytes)))
@@ -174,7 +174,7 @@ fn diff_raw(
     Ok(exit_code::success_if(warnings.is_empty()))
 }
 
-pub(crate) fn format_tables(summary: &DiffSummary) -> String {
+fn format_tables(summary: &DiffSummary) -> String {
     let mut text = output::table(
         ["", ""],
         [

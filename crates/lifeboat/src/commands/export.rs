@@ -1,13 +1,13 @@
 //! Implements `etcd-lifeboat export` and `kubectl lifeboat export`.
 
-use crate::cli::async_runtime::runtime;
+use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::verify_report::format_report;
 use anyhow::{Context, bail};
-use backup::stop_signal::{StopSignal, StopSignalMonitor};
+use backup::stop_signal::StopSignalMonitor;
 use cluster_client::pods::exec::BackupOnNode;
 use disk::progress::SharedMonitor;
 use operator::export::{ExportError, ExportEvent, ExportOptions, download};
@@ -86,7 +86,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 async fn export(args: &Args, backup: &BackupOnNode, bar: &TerminalProgress) -> anyhow::Result<u8> {
-    let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
+    let stop = stop_on_signals()?;
     let client = tokio::select! {
         client = args.cluster.client() => client?,
         () = stop.wait() => bail!(ExportError::Interrupted),

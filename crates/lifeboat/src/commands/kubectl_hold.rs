@@ -30,10 +30,12 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let backup = BackupOnNode::parse(&args.what);
-    let Some((backup, name)) = backup.and_then(|backup| {
-        let name = backup.name.clone()?;
-        Some((backup, name))
-    }) else {
+    let Some(
+        backup @ BackupOnNode {
+            name: Some(name), ..
+        },
+    ) = &backup
+    else {
         return Err(usage_error(format!(
             "{:?} is not a valid backup name: expected NODE/NAME, as shown by `list`",
             args.what
@@ -43,7 +45,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let node = &backup.node;
     runtime.block_on(async {
         let client = args.cluster.client().await?;
-        let response = set_hold(&client, &backup, &name, args.release).await?;
+        let response = set_hold(&client, backup, name, args.release).await?;
         let etcd = backup.etcd.as_ref();
         let etcd = etcd.map_or_else(String::new, |etcd| format!("{etcd}/"));
         let response = output::one_line(response.trim());

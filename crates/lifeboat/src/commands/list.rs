@@ -7,8 +7,7 @@ use jiff::Timestamp;
 use policy::metadata::join_level_names;
 use policy::quota::usage::{describe_usage, quota_warning};
 use repository::change_log::{ChangeLog, ChangeLogCoverage};
-use repository::directory::LocalOrImported;
-use repository::directory::{DEFAULT_ROOT, Repository, RepositoryEntry};
+use repository::directory::{DEFAULT_ROOT, LocalOrImported, Repository, RepositoryEntry};
 use repository::status::RepositoryStatus;
 use repository::timeline::Timeline;
 use restore::{RestoreError, restorable_ranges};
@@ -50,19 +49,15 @@ fn format_recovery_window(repository: &Repository) -> String {
         format!("{from} to {to}")
     });
     let newest = newest.collect::<Vec<_>>().join(", ");
-    match spans.len() {
-        0 => String::new(),
-        all => {
-            let more = match all.saturating_sub(SHOWN) {
-                0 => String::new(),
-                more => format!(" (plus {})", counted(more, "earlier range")),
-            };
-            format!(
-                "Recovery window: {newest}{more}. To restore to a point in this window, run \
-                 `cluster-restore latest --at TIME`.\n"
-            )
-        }
-    }
+    let more = match spans.len() {
+        0 => return String::new(),
+        1..=SHOWN => String::new(),
+        all => format!(" (plus {})", counted(all - SHOWN, "earlier range")),
+    };
+    format!(
+        "Recovery window: {newest}{more}. To restore to a point in this window, run \
+         `cluster-restore latest --at TIME`.\n"
+    )
 }
 
 /// Formats each etcd's quota usage as of its most recent verified backup, and any warnings.

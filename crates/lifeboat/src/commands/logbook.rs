@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat logbook`.
 
 use crate::cli::exit_code;
-use crate::cli::output::{self, Format};
+use crate::cli::output::{self, Format, or_dash};
 use jiff::civil::Date;
 use jiff::{Timestamp, Zoned};
 use policy::time_parser::parse_time;
@@ -95,7 +95,6 @@ fn table(days: &BTreeMap<Date, DailySummary>, since: Date) -> String {
         if *date < since {
             continue;
         }
-        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         rows.push([
             date.to_string(),
             day.backups.count.to_string(),

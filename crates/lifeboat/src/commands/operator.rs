@@ -1,12 +1,11 @@
 //! Implements `etcd-lifeboat operator`.
 
-use crate::cli::async_runtime::runtime;
+use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use anyhow::Context;
-use backup::stop_signal::StopSignal;
 use cluster_api::annotations::placement::StorageMode;
 use cluster_client::cluster_info::FEATURE_GATE;
 use cluster_client::host_mounts::parse_node_directory;
@@ -97,20 +96,12 @@ async fn connect() -> anyhow::Result<kube::Client> {
 
 /// Runs the operator until it receives a shutdown signal or loses its Lease.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let checked = parse_feature_gates(&args.feature_gates).and_then(|gate| {
-        let enabled =
-            EnabledControllers::parse(&args.controllers).map_err(|error| error.to_string())?;
-        let layout = args
-            .node_layout
-            .as_deref()
-            .map(NodeFileLayout::parse)
-            .transpose()
-            .map_err(|error| error.to_string())?;
-        let storage =
-            StorageMode::parse(&args.storage).map_err(|problem| format!("--storage: {problem}"))?;
-        Ok((gate, enabled, layout, storage))
-    });
-    let (automated_backup, controllers, layout, storage) = checked.map_err(usage_error)?;
+    let automated_backup = parse_feature_gates(&args.feature_gates).map_err(usage_error)?;
+    let controllers = EnabledControllers::parse(&args.controllers).map_err(usage_error)?;
+    let layout = args.node_layout.as_deref().map(NodeFileLayout::parse);
+    let layout = layout.transpose().map_err(usage_error)?;
+    let storage = StorageMode::parse(&args.storage)
+        .map_err(|problem| usage_error(format!("--storage: {problem}")))?;
     logging::start(args.log_format);
     let identity = args.identity.unwrap_or_else(|| {
         let name = rustix::system::uname();
@@ -133,7 +124,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let runtime = runtime()?;
     let result = runtime.block_on(async {
-        let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
+        let stop = stop_on_signals()?;
         let client = connect().await?;
         server::operator_server::run(client, options, args.listen, secure_listener, &stop)
             .await

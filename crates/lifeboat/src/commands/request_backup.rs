@@ -1,11 +1,10 @@
 //! Implements `kubectl lifeboat backup`, which a `Backup`'s CronJob runs as `request-backup`.
 
-use crate::cli::async_runtime::runtime;
+use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
-use anyhow::{Context, anyhow, bail};
-use backup::stop_signal::StopSignal;
+use anyhow::{anyhow, bail};
 use cluster_client::backup_request_result::BackupRequestResult;
 use cluster_client::node_backup_times::offsite_url;
 use operator::request_backup::via_etcd_backup;
@@ -71,7 +70,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let runtime = runtime()?;
     let (result, destination) = runtime.block_on(async {
-        let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
+        let stop = stop_on_signals()?;
         let client = args.cluster.client().await?;
         let report = |line: &str| eprintln!("{}", output::one_line(line));
         let requested = tokio::select! {
@@ -106,13 +105,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             }
             Ok(exit_code::SUCCESS)
         }
-        BackupRequestResult::Failed { name, message } => {
-            output::error(&format!("{name}: {message}"));
-            Ok(exit_code::FAILURE)
-        }
-        BackupRequestResult::NotCreated { message } => {
-            output::error(&message);
-            Ok(exit_code::FAILURE)
-        }
+        BackupRequestResult::Failed { name, message } => bail!("{name}: {message}"),
+        BackupRequestResult::NotCreated { message } => bail!(message),
     }
 }

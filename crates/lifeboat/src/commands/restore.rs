@@ -12,7 +12,6 @@ use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kubernetes_objects::encryption_config::EncryptedResources;
-use platform::etcd_version::EtcdVersion;
 use recovery::LocalNode;
 use recovery::backup_compatibility::default_quota_warning;
 use repository::directory::DEFAULT_ROOT;
@@ -177,15 +176,14 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     let target_point = args.moment.point_in_time().map_err(usage_error)?;
     let (source, point) = args.find_source(target_point)?;
     let selected = &source.selected;
-    if args.to_snapshot.is_some() {
-        return write_snapshot_file(&args, selected, (target_point, point), bump);
+    if let Some(out) = &args.to_snapshot {
+        return write_snapshot_file(&args, out, selected, (target_point, point), bump);
     }
     let (settings, advertised) = args.settings(selected, point, bump).map_err(usage_error)?;
     let started = Instant::now();
     let bar = TerminalProgress::new();
     let now = Timestamp::now();
-    let backup = selected.path.clone();
-    let with_hint = |error| suggest_previous_backup(error, &args.backup_path, &backup);
+    let with_hint = |error| suggest_previous_backup(error, &args.backup_path, &selected.path);
     let plan = plan_restore(&settings, &advertised, now).map_err(with_hint)?;
     for warning in plan.target.iter().flat_map(|target| &target.warnings) {
         bar.print(&output::one_line(&format!("warning: {warning}")));
@@ -373,13 +371,11 @@ fn render_result(plan: &RestorePlan, result: &RestoreResult) -> String {
 
 fn write_snapshot_file(
     args: &Args,
+    out: &Path,
     selected: &SelectedSnapshot,
     (target_point, point): (Option<RecoveryTarget>, Option<PointInTimeRevision>),
     bump: RevisionBump,
 ) -> anyhow::Result<u8> {
-    let Some(out) = &args.to_snapshot else {
-        return Ok(exit_code::USAGE);
-    };
     if bump == RevisionBump::None && target_point.is_none() && !args.newest {
         return Err(usage_error(
             "--to-snapshot requires --bump-revision, --bump-to-revision, --at or \
@@ -451,9 +447,7 @@ impl Args {
         let (source, resolved) =
             self.source
                 .resolve_at(snapshot, root, &scratch_dir, target_point)?;
-        if let Some(latest) = &source.selected.latest {
-            output::note(&latest.reason);
-        }
+        source.explain_latest();
         if let Some(resolved) = &resolved {
             let rows = resolved.rows(&TimeZone::system());
             output::note(output::table(["RECOVERY POINT", ""], rows).trim_end());
@@ -533,28 +527,21 @@ impl Args {
         selected: &SelectedSnapshot,
         point: Option<PointInTimeRevision>,
         bump: RevisionBump,
-    ) -> Result<(RestoreSettings, Vec<String>), String> {
-        let text = |problem: &dyn ToString| problem.to_string();
-        let cluster = InitialCluster::parse(&self.initial_cluster).map_err(|error| text(&error))?;
+    ) -> anyhow::Result<(RestoreSettings, Vec<String>)> {
+        let cluster = InitialCluster::parse(&self.initial_cluster)?;
         let advertised = parse_peer_urls(
             "--initial-advertise-peer-urls",
             &self.initial_advertise_peer_urls,
-        )
-        .map_err(|error| text(&error))?;
-        let etcd_version: Option<EtcdVersion> = self
-            .etcd_version
-            .as_deref()
-            .map(str::parse)
-            .transpose()
-            .map_err(|error| text(&error))?;
+        )?;
+        let etcd_version = self.etcd_version.as_deref().map(str::parse).transpose()?;
         let identity = match (&self.initial_cluster_token, &self.restore_id) {
             (Some(token), _) => ClusterIdSeed::Token(token.clone()),
             (None, Some(id)) => ClusterIdSeed::Restore {
-                id: RestoreId::parse(id).map_err(|error| text(&error))?,
+                id: RestoreId::parse(id)?,
                 is_given: true,
             },
             (None, None) => ClusterIdSeed::Restore {
-                id: random_restore_id().map_err(|error| error.to_string())?,
+                id: random_restore_id()?,
                 is_given: false,
             },
         };
@@ -567,10 +554,7 @@ impl Args {
             cluster,
             identity,
             bump,
-            id: random_restore_id()
-                .map_err(|error| error.to_string())?
-                .as_str()
-                .into(),
+            id: random_restore_id()?.as_str().into(),
             etcd_version,
             skip_hash_check: self.skip_hash_check,
             allow_corrupt_alarm: self.allow_corrupt_alarm,

@@ -68,10 +68,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Format::Html => render_html(&text),
         });
         let recording = tokio::time::timeout(API_TIMEOUT, record_generated(&client, &inputs, now));
-        let recorded = recording
-            .await
-            .map(|written| written.map_err(|error| error.to_string()))
-            .unwrap_or_else(|_| Err("the API server is not responding".into()));
+        let recorded = match recording.await {
+            Ok(written) => written.map_err(|error| error.to_string()),
+            Err(_) => Err("the API server is not responding".into()),
+        };
         if let Err(problem) = recorded {
             output::error(&format!(
                 "the runbook was generated, but its metadata could not be saved in the cluster: \

@@ -4,7 +4,7 @@ use crate::cli::async_runtime::runtime;
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
-use crate::cli::output::{self, Format};
+use crate::cli::output::{self, Format, or_dash};
 use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
 use cluster_client::status::etcd_write_check;
@@ -150,7 +150,6 @@ fn describe_runbook(runbook: Option<&RunbookFreshness>, now: Timestamp) -> Strin
 }
 
 fn table(overview: &ClusterOverview, now: Timestamp) -> String {
-    let none = || "-".to_string();
     // Off-site backups are optional.
     let has_copies = overview.nodes.iter().any(|node| node.offsite.is_some());
     let mut header = vec!["NODE", "STATE", "VERIFIED", "REVISION", "SIZE", "KEPT"];
@@ -161,22 +160,19 @@ fn table(overview: &ClusterOverview, now: Timestamp) -> String {
         let mut row = vec![
             output::one_line(&node.node),
             node.state.to_string(),
-            newest.map_or_else(none, |newest| {
-                output::one_line(&format_age(&newest.finished_at, now))
-            }),
-            newest.map_or_else(none, |newest| newest.revision.to_string()),
-            newest.map_or_else(none, |newest| size(newest.size_bytes)),
+            or_dash(newest.map(|newest| format_age(&newest.finished_at, now))),
+            or_dash(newest.map(|newest| newest.revision.to_string())),
+            or_dash(newest.map(|newest| size(newest.size_bytes))),
             node.kept.to_string(),
         ];
         if has_copies {
-            let copied = node
-                .offsite
-                .as_ref()
-                .map(|offsite| format_last_upload(offsite, now));
-            row.push(copied.unwrap_or_else(none));
+            let offsite = node.offsite.as_ref();
+            row.push(or_dash(
+                offsite.map(|status| format_last_upload(status, now)),
+            ));
         }
-        row.push(format_next_due(node, now).unwrap_or_else(none));
-        row.push(node.problem.as_deref().map_or_else(none, output::one_line));
+        row.push(or_dash(format_next_due(node, now)));
+        row.push(or_dash(node.problem.as_ref()));
         row
     });
     output::table(header, rows)
@@ -197,8 +193,7 @@ fn describe_previous_clusters(overview: &ClusterOverview) -> String {
 
 fn format_last_upload(offsite: &OffsiteStatus, now: Timestamp) -> String {
     let last = offsite.last_copied.as_ref();
-    let when = last.map_or("never".into(), |last| format_age(&last.copied_at, now));
-    output::one_line(&when)
+    last.map_or("never".into(), |last| format_age(&last.copied_at, now))
 }
 
 fn size(bytes: i64) -> String {

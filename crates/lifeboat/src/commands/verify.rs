@@ -101,9 +101,7 @@ impl Args {
         let source = self
             .source
             .resolve(name, &self.backup_path, Path::new("."))?;
-        if let Some(latest) = &source.selected.latest {
-            output::note(&latest.reason);
-        }
+        source.explain_latest();
         Ok(Some(source))
     }
 

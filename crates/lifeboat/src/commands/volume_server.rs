@@ -1,15 +1,12 @@
 //! Implements `etcd-lifeboat volume-server`, which runs in the pod that mounts a node's volume.
 
-use crate::cli::async_runtime::runtime;
+use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
 use crate::cli::logging::{self, LogFormat};
-use crate::cli::output;
-use anyhow::Context;
-use backup::stop_signal::StopSignal;
 use host::sandbox;
 use repository::directory::DEFAULT_ROOT;
-use server::volume_copy_server::{VolumeServerOptions, VolumeServerOutcome};
+use server::volume_copy_server::{self, VolumeServerOptions, VolumeServerOutcome};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -58,13 +55,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .retention
         .policy(args.kind, DEFAULT_MAX_BACKUPS)
         .map_err(usage_error)?;
-    if !args.volume_path.is_dir() {
-        output::error(&format!(
-            "--volume-path {}: no such directory; mount the volume there first",
-            args.volume_path.display()
-        ));
-        return Ok(exit_code::FAILURE);
-    }
+    anyhow::ensure!(
+        args.volume_path.is_dir(),
+        "--volume-path {}: no such directory; mount the volume there first",
+        args.volume_path.display()
+    );
     logging::start(args.log_format);
     if let Err(problem) = sandbox::restrict_writes_to(&args.volume_path) {
         tracing::warn!(
@@ -81,13 +76,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let runtime = runtime()?;
     let code = runtime.block_on(async {
-        let stop = StopSignal::on_signals().context("cannot install signal handlers")?;
-        Ok(
-            match server::volume_copy_server::run(&options, stop).await? {
-                VolumeServerOutcome::Done => exit_code::SUCCESS,
-                VolumeServerOutcome::CopyFailed => exit_code::FAILURE,
-            },
-        )
+        match volume_copy_server::run(&options, stop_on_signals()?).await? {
+            VolumeServerOutcome::Done => Ok(exit_code::SUCCESS),
+            VolumeServerOutcome::CopyFailed => Ok(exit_code::FAILURE),
+        }
     });
     // A copy that is blocked on a hung disk must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_millis(200));

@@ -1,10 +1,9 @@
 //! Defines the flags that describe the node and its etcd.
 
 use crate::cli::flags::etcd_connection::ConnectionArgs;
-use backup::node_discovery::{NodeBackupSettings, NodeDiscoveryError, NodeDiscoveryOptions};
-use platform::Platform;
-use policy::metadata::{SnapshotSource, Trigger};
-use std::path::{Path, PathBuf};
+use backup::node_discovery::NodeDiscoveryOptions;
+use policy::metadata::SnapshotSource;
+use std::path::PathBuf;
 
 /// Flags that describe the node and its etcd.
 #[derive(Debug, Clone, clap::Args)]
@@ -16,7 +15,7 @@ pub(crate) struct NodeArgs {
     endpoints: Option<String>,
     /// Path at which the node's root filesystem is mounted
     #[arg(long, value_name = "DIR", default_value = "/")]
-    host_root: PathBuf,
+    pub(crate) host_root: PathBuf,
     /// Directory of control-plane files to archive with each backup [default: discovered from the
     /// node's files]
     #[arg(long, value_name = "DIR")]
@@ -53,16 +52,6 @@ enum SnapshotSourceArg {
     File,
 }
 
-impl From<SnapshotSourceArg> for Option<SnapshotSource> {
-    fn from(source: SnapshotSourceArg) -> Self {
-        match source {
-            SnapshotSourceArg::Auto => None,
-            SnapshotSourceArg::Stream => Some(SnapshotSource::Stream),
-            SnapshotSourceArg::File => Some(SnapshotSource::File),
-        }
-    }
-}
-
 impl NodeArgs {
     /// Converts the flags without reading the node's files.
     pub(crate) fn options(&self) -> Result<NodeDiscoveryOptions, String> {
@@ -73,33 +62,14 @@ impl NodeArgs {
             host_root: self.host_root.clone(),
             config_dir: self.config_dir.clone(),
             node_name: self.node_name.clone(),
-            source: self.source.into(),
+            source: match self.source {
+                SnapshotSourceArg::Auto => None,
+                SnapshotSourceArg::Stream => Some(SnapshotSource::Stream),
+                SnapshotSourceArg::File => Some(SnapshotSource::File),
+            },
             data_dir: self.data_dir.clone(),
             max_bytes_per_s: self.max_bandwidth.map(bytes),
             reserve_bytes: self.min_free.map(bytes),
         })
-    }
-
-    /// Checks the flags without reading the node's files.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        self.options().map(|_| ())
-    }
-
-    pub(crate) fn platform(&self) -> Result<Platform, NodeDiscoveryError> {
-        self.options()?.platform()
-    }
-
-    /// Returns the backup run settings for each etcd instance on this node.
-    pub(crate) fn run_settings(
-        &self,
-        origin: &str,
-        trigger: Trigger,
-    ) -> Result<NodeBackupSettings, NodeDiscoveryError> {
-        self.options()?.backup_settings(origin, trigger)
-    }
-
-    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
-    pub(crate) fn host_root(&self) -> &Path {
-        &self.host_root
     }
 }

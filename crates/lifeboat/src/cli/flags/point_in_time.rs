@@ -21,13 +21,10 @@ pub(crate) struct RollForwardArgs {
 impl RollForwardArgs {
     /// Returns the requested point in time, or `None` to use the backup as is.
     pub(crate) fn point_in_time(&self) -> Result<Option<RecoveryTarget>, String> {
-        match (&self.time, self.to_revision) {
-            (Some(text), _) => parse_at_flag(text).map(|time| Some(RecoveryTarget::Time(time))),
-            (None, revision) => Ok(revision.map(RecoveryTarget::Revision)),
-        }
+        let Some(text) = &self.time else {
+            return Ok(self.to_revision.map(RecoveryTarget::Revision));
+        };
+        let time = parse_time(text, &Zoned::now()).map_err(|error| format!("--at {error}"))?;
+        Ok(Some(RecoveryTarget::Time(time)))
     }
-}
-
-fn parse_at_flag(text: &str) -> Result<jiff::Timestamp, String> {
-    parse_time(text, &Zoned::now()).map_err(|error| format!("--at {error}"))
 }

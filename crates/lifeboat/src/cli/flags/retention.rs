@@ -44,19 +44,13 @@ impl RetentionArgs {
                 ShellCommand::fragment().option("--type", kind)
             ))
         };
+        if self.max_number_of_backups.is_some() && kind != RetentionTypeArg::RetentionNumber {
+            return misplaced("--max-number-of-backups", "RetentionNumber");
+        }
+        if self.max_size_of_backups_gb.is_some() && kind != RetentionTypeArg::RetentionSize {
+            return misplaced("--max-size-of-backups-gb", "RetentionSize");
+        }
         match kind {
-            RetentionTypeArg::RetentionNumber if self.max_size_of_backups_gb.is_some() => {
-                misplaced("--max-size-of-backups-gb", "RetentionSize")
-            }
-            RetentionTypeArg::RetentionSize if self.max_number_of_backups.is_some() => {
-                misplaced("--max-number-of-backups", "RetentionNumber")
-            }
-            RetentionTypeArg::None if self.max_number_of_backups.is_some() => {
-                misplaced("--max-number-of-backups", "RetentionNumber")
-            }
-            RetentionTypeArg::None if self.max_size_of_backups_gb.is_some() => {
-                misplaced("--max-size-of-backups-gb", "RetentionSize")
-            }
             RetentionTypeArg::RetentionNumber => Ok(RetentionLimit::Number(
                 self.max_number_of_backups.unwrap_or(default_number),
             )),

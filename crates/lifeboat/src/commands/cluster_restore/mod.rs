@@ -10,6 +10,7 @@ use crate::cli::flags::etcd_connection::UserArgs;
 use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::prompt::Confirmation;
+use anyhow::anyhow;
 use recovery::diagnosis::{
     DataDirState, DiagnosedSituation, DiagnosisInputs, LocalMemberState, RecoveryAdvice, advise,
 };
@@ -201,22 +202,18 @@ impl Args {
         }
         None
     }
-}
 
-impl Args {
     /// Parses the multi-node restore flags. The first node uses `random` as the restore ID.
     fn multi_node_restore(
         &self,
         random: RestoreId,
-    ) -> Result<Option<MultiMemberRestoreSettings>, String> {
+    ) -> anyhow::Result<Option<MultiMemberRestoreSettings>> {
         let Some(members) = &self.members else {
             return Ok(None);
         };
-        InitialCluster::parse(members).map_err(|problem| format!("--members: {problem}"))?;
+        InitialCluster::parse(members).map_err(|problem| anyhow!("--members: {problem}"))?;
         let given = self.restore_id.as_deref().map(RestoreId::parse);
-        let id = given
-            .unwrap_or(Ok(random))
-            .map_err(|problem| problem.to_string())?;
+        let id = given.unwrap_or(Ok(random))?;
         Ok(Some(MultiMemberRestoreSettings {
             members: members.clone(),
             restore_id: id.as_str().to_string(),
@@ -354,10 +351,8 @@ fn format_diagnosis(node: &LocalNode, facts: &DiagnosisInputs, advice: &Recovery
         || format!("none in {}", node.backup_path.display()),
         |backup| {
             format!(
-                "{}, revision {}, completed at {}",
-                backup.name,
-                backup.revision,
-                format_args!("{:.0}", backup.finished_at)
+                "{}, revision {}, completed at {:.0}",
+                backup.name, backup.revision, backup.finished_at
             )
         },
     );

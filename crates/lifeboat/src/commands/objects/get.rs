@@ -2,7 +2,7 @@
 
 use super::object_output::{self, ObjectFormat, ObjectOutputArgs};
 use super::raw_keys::{
-    JsonArray, RawArgs, base64, describe_key_range, escape_bytes, key_range, open_key_state,
+    RawArgs, base64, describe_key_range, escape_bytes, key_range, open_key_state,
     parse_point_in_time,
 };
 use crate::cli::{exit_code, output};
@@ -10,7 +10,6 @@ use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs,
 };
 use anyhow::ensure;
-use queries::raw_keys::KeyRange;
 use queries::{GetQuery, QueryError};
 use serde_json::json;
 use std::io::Write;
@@ -47,9 +46,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.raw.raw {
-        let keys = key_range(&args.objects.what, args.raw.prefix)?;
-        let format = (&args.show.output, args.print_value_only);
-        return get_raw(&keys, &args.point, &args.source, format);
+        return get_raw(&args);
     }
     let (history, snapshot) = args.source.open()?;
     if snapshot.is_some() && args.point.at.is_some() {
@@ -64,12 +61,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     object_output::objects(&history, &query, args.show, args.objects.is_single_object())
 }
 
-fn get_raw(
-    keys: &KeyRange,
-    point: &PointInTimeArgs,
-    input: &HistorySourceArgs,
-    (format, is_value_only): (&ObjectFormat, bool),
-) -> anyhow::Result<u8> {
+fn get_raw(args: &Args) -> anyhow::Result<u8> {
+    let keys = &key_range(&args.objects.what, args.raw.prefix)?;
+    let (input, format) = (&args.source, &args.show.output);
     ensure!(
         matches!(
             format,
@@ -78,14 +72,14 @@ fn get_raw(
         "with --raw, --output must be table, name or json"
     );
     let from = input.from.as_deref().map(|from| (from, &input.source));
-    let (state, _download) =
-        open_key_state(keys, parse_point_in_time(point)?, &input.backup_path, from)?;
-    let (mut array, mut count) = (JsonArray::default(), 0u64);
+    let point = parse_point_in_time(&args.point)?;
+    let (state, _download) = open_key_state(keys, point, &input.backup_path, from)?;
+    let (mut array, mut count) = (output::JsonArray::default(), 0u64);
     let uncertain = state.each(keys, &mut |entry| {
         count += 1;
         match format {
-            _ if is_value_only => std::io::stdout().write_all(entry.value)?,
-            ObjectFormat::Json => array.print(&json!({
+            _ if args.print_value_only => std::io::stdout().write_all(entry.value)?,
+            ObjectFormat::Json => array.print(json!({
                 "key": base64(entry.key),
                 "value": base64(entry.value),
                 "mod_revision": entry.revision,

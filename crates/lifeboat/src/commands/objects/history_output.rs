@@ -1,7 +1,8 @@
 //! Prints object changes as a table, a patch or JSON.
 
 use super::object_output::stream;
-use crate::cli::{exit_code, output};
+use crate::cli::exit_code;
+use crate::cli::output::{self, JsonArray};
 use queries::ResultLineSink;
 use queries::result_line::{ObjectChangeEvent, ResultLine, display_name};
 use serde_json::Value;
@@ -35,6 +36,7 @@ pub(super) fn print<E: Into<anyhow::Error>>(
     let mut printer = LogPrinter {
         format,
         with_values,
+        array: JsonArray::default(),
         has_printed: false,
         rows: Vec::new(),
         reasons: BTreeSet::new(),
@@ -50,6 +52,7 @@ pub(super) fn print<E: Into<anyhow::Error>>(
 struct LogPrinter {
     format: HistoryFormat,
     with_values: bool,
+    array: JsonArray,
     has_printed: bool,
     rows: Vec<[String; 4]>,
     /// The few distinct reasons why changes are unreadable, such as a missing key.
@@ -61,10 +64,8 @@ impl LogPrinter {
     fn print_line(&mut self, line: ResultLine) -> anyhow::Result<()> {
         match self.format {
             HistoryFormat::Json => {
-                let before = if self.has_printed { ',' } else { '[' };
                 let item = output::json(&line)?.trim_end().replace('\n', "\n  ");
-                output::print(&format!("{before}\n  {item}"));
-                self.has_printed = true;
+                self.array.print(item);
             }
             HistoryFormat::Lines => output::print(&(serde_json::to_string(&line)? + "\n")),
             HistoryFormat::Table => self.show(&line),
@@ -98,8 +99,7 @@ impl LogPrinter {
 
     fn finish(mut self) -> u8 {
         match self.format {
-            HistoryFormat::Json if self.has_printed => output::print("\n]\n"),
-            HistoryFormat::Json => output::print("[]\n"),
+            HistoryFormat::Json => self.array.finish(),
             HistoryFormat::Lines => {}
             HistoryFormat::Table => {
                 if !self.rows.is_empty() {
@@ -137,13 +137,6 @@ fn describe_change(event: &ObjectChangeEvent) -> &str {
     }
 }
 
-fn format_writer(event: &ObjectChangeEvent) -> String {
-    event
-        .by
-        .as_deref()
-        .map_or_else(|| "-".into(), output::one_line)
-}
-
 fn row(line: &ResultLine) -> Option<[String; 4]> {
     match line {
         ResultLine::Event(event) => {
@@ -159,7 +152,7 @@ fn row(line: &ResultLine) -> Option<[String; 4]> {
             };
             Some([
                 format_time(event),
-                format_writer(event),
+                output::or_dash(event.by.as_ref()),
                 output::one_line(&display_name(&event.name)),
                 output::one_line(&output::truncate(&description, MAX_CELL_CHARS)),
             ])
@@ -218,7 +211,7 @@ fn format_patch(line: &ResultLine) -> String {
             text += &format!(
                 "{}  {}  {name}  {description}\n",
                 format_time(event),
-                format_writer(event)
+                output::or_dash(event.by.as_ref())
             );
             for change in &event.fields {
                 text += &format!("  {}\n", output::one_line(&change.field));

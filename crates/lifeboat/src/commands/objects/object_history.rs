@@ -2,16 +2,15 @@
 
 use super::history_output::{self, HistoryFormat};
 use super::object_output::warning_printer;
-use super::raw_keys::{JsonArray, RawArgs, base64, escape_bytes, key_range};
+use super::raw_keys::{RawArgs, base64, escape_bytes, key_range};
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_optional_time,
 };
 use jiff::Timestamp;
-use queries::raw_keys::{KeyLog, KeyLogEntry, KeyRange};
+use queries::raw_keys::{KeyLog, KeyLogEntry};
 use queries::{ClusterHistory, LogQuery, ObjectSelector};
 use serde_json::{Value, json};
-use std::path::Path;
 use text::time::format_local;
 
 /// Show the change history of Kubernetes objects: who changed what, and when
@@ -67,14 +66,7 @@ pub(crate) struct LogArgs {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (selector, flags) = (&args.objects, &args.log);
     if args.raw.raw {
-        let options = KeyLogOptions {
-            since: parse_optional_time(flags.since.as_deref())?.unwrap_or(Timestamp::MIN),
-            limit: flags.limit,
-            has_values: flags.patch,
-            format: flags.output,
-        };
-        let keys = key_range(&selector.what, args.raw.prefix)?;
-        return print_key_history(&keys, &args.source.backup_path, &options);
+        return print_key_history(&args);
     }
     let query = flags.query(selector.to_selector(DEFAULT_NAMESPACE))?;
     let (history, _download) = args.source.open()?;
@@ -94,31 +86,21 @@ impl LogArgs {
     }
 }
 
-struct KeyLogOptions {
-    since: Timestamp,
-    limit: u16,
-    has_values: bool,
-    format: HistoryFormat,
-}
-
-/// Prints the changes, most recent first.
-fn print_key_history(keys: &KeyRange, root: &Path, options: &KeyLogOptions) -> anyhow::Result<u8> {
-    let mut log = KeyLog::open(
-        root,
-        keys,
-        options.since,
-        options.has_values,
-        &warning_printer(),
-    )?;
-    let is_json = !matches!(options.format, HistoryFormat::Table);
-    let (mut array, mut count) = (JsonArray::default(), 0u64);
+/// Prints the changes to raw keys, most recent first.
+fn print_key_history(args: &Args) -> anyhow::Result<u8> {
+    let (flags, root) = (&args.log, &args.source.backup_path);
+    let since = parse_optional_time(flags.since.as_deref())?.unwrap_or(Timestamp::MIN);
+    let keys = key_range(&args.objects.what, args.raw.prefix)?;
+    let mut log = KeyLog::open(root, &keys, since, flags.patch, &warning_printer())?;
+    let is_json = !matches!(flags.output, HistoryFormat::Table);
+    let (mut array, mut count) = (output::JsonArray::default(), 0u64);
     while let Some(change) = log.next_change()? {
         count += 1;
-        if count > options.limit.into() {
+        if count > flags.limit.into() {
             continue;
         }
         if is_json {
-            array.print(&change_to_json(&change));
+            array.print(change_to_json(&change));
         } else {
             output::print(&format_change(&change));
         }
@@ -127,7 +109,7 @@ fn print_key_history(keys: &KeyRange, root: &Path, options: &KeyLogOptions) -> a
         array.finish();
     }
     let (first, last) = (format_local(log.period.0), format_local(log.period.1));
-    let shown = count.min(options.limit.into());
+    let shown = count.min(flags.limit.into());
     output::note(&format!(
         "showing {shown} of {count} changes from {first} to {last}"
     ));

@@ -2,8 +2,6 @@
 
 use crate::cli::{exit_code, output};
 use anyhow::Context;
-#[cfg(feature = "kubernetes")]
-use anyhow::bail;
 use clap::ValueEnum;
 use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use jiff::{SpanRound, Timestamp, Unit};
@@ -16,8 +14,6 @@ use queries::result_line::{
 };
 use queries::{ClusterHistory, GetQuery, ResultLineSink, WarningHandler};
 use serde_json::Value;
-#[cfg(feature = "kubernetes")]
-use serde_json::json;
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Write};
 use std::ops::ControlFlow;
@@ -132,8 +128,7 @@ fn age(from: Timestamp, to: Timestamp) -> String {
         (0, 0, minutes) => format!("{minutes}m"),
         (0, hours, 0) => format!("{hours}h"),
         (0, hours, minutes) => format!("{hours}h{minutes}m"),
-        (days, 0, _) => format!("{days}d"),
-        (days, hours, _) if days < 3 => format!("{days}d{hours}h"),
+        (days, hours, _) if days < 3 && hours != 0 => format!("{days}d{hours}h"),
         (days, ..) => format!("{days}d"),
     }
 }
@@ -165,7 +160,19 @@ pub(super) fn objects(
     args: ObjectOutputArgs,
     is_single: bool,
 ) -> anyhow::Result<u8> {
-    let mut printer = ObjectPrinter::new(args, is_single);
+    let mut printer = ObjectPrinter {
+        format: args.output,
+        is_clean: args.clean,
+        #[cfg(feature = "kubernetes")]
+        items: Vec::new(),
+        #[cfg(feature = "kubernetes")]
+        item_bytes: 0,
+        is_single,
+        at: None,
+        rows: Vec::new(),
+        printed: 0,
+        exit_code: exit_code::SUCCESS,
+    };
     stream(
         |sink| history.get(query, sink),
         |line| printer.print_line(line),
@@ -174,22 +181,6 @@ pub(super) fn objects(
 }
 
 impl ObjectPrinter {
-    fn new(args: ObjectOutputArgs, is_single: bool) -> Self {
-        ObjectPrinter {
-            format: args.output,
-            is_clean: args.clean,
-            #[cfg(feature = "kubernetes")]
-            items: Vec::new(),
-            #[cfg(feature = "kubernetes")]
-            item_bytes: 0,
-            is_single,
-            at: None,
-            rows: Vec::new(),
-            printed: 0,
-            exit_code: exit_code::SUCCESS,
-        }
-    }
-
     fn print_line(&mut self, line: ResultLine) -> anyhow::Result<ControlFlow<()>> {
         if self.format == ObjectFormat::Lines {
             return write(&(serde_json::to_string(&line)? + "\n"));
@@ -266,7 +257,7 @@ impl ObjectPrinter {
         if let ObjectFormat::Jsonpath(_) = self.format {
             self.item_bytes += object.to_string().len();
             if self.item_bytes > MAX_TEMPLATE_BYTES {
-                bail!(
+                anyhow::bail!(
                     "too many objects for a JSONPath template; select fewer, or use --output json"
                 );
             }
@@ -303,18 +294,13 @@ impl ObjectPrinter {
             ObjectFormat::Table | ObjectFormat::Wide => {
                 let created = str_at(object, "/metadata/creationTimestamp").parse().ok();
                 let writer = last_writer(object);
-                let dash = || "-".to_string();
                 let namespace = str_at(object, "/metadata/namespace");
                 self.rows.push([
-                    Some(namespace)
-                        .filter(|name| !name.is_empty())
-                        .map_or_else(dash, output::one_line),
+                    output::or_dash(Some(namespace).filter(|name| !name.is_empty())),
                     output::one_line(&full_name(object)),
-                    created
-                        .zip(self.at)
-                        .map_or_else(dash, |(from, to)| age(from, to)),
-                    writer.map_or_else(dash, |(_, time)| format_local(time)),
-                    writer.map_or_else(dash, |(by, _)| output::one_line(by)),
+                    output::or_dash(created.zip(self.at).map(|(from, to)| age(from, to))),
+                    output::or_dash(writer.map(|(_, time)| format_local(time))),
+                    output::or_dash(writer.map(|(by, _)| by)),
                     revision.to_string(),
                 ]);
                 if self.rows.len() < ROWS_PER_BATCH {
@@ -346,7 +332,7 @@ impl ObjectPrinter {
                     (true, Some(item)) => item,
                     (_, last) => {
                         self.items.extend(last);
-                        json!({"apiVersion": "v1", "kind": "List", "items": self.items})
+                        serde_json::json!({"apiVersion": "v1", "kind": "List", "items": self.items})
                     }
                 };
                 let _ = write(&escape_if_terminal(template.render(&all)))?;

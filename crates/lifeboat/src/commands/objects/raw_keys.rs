@@ -10,7 +10,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use queries::PointInTime;
 use queries::raw_keys::{KeyRange, PastKeyspace};
-use serde_json::Value;
 use state_view::RequestedPoint;
 use std::ffi::OsStr;
 use std::path::Path;
@@ -64,10 +63,8 @@ pub(super) fn open_key_state(
     from: Option<(&OsStr, &SourceArgs)>,
 ) -> anyhow::Result<(PastKeyspace, Option<ResolvedSource>)> {
     let Some((from, source)) = from else {
-        return Ok((
-            PastKeyspace::from_directory(root, keys, point, &warning_printer())?,
-            None,
-        ));
+        let state = PastKeyspace::from_directory(root, keys, point, &warning_printer())?;
+        return Ok((state, None));
     };
     ensure!(
         point == RequestedPoint::Newest,
@@ -90,22 +87,4 @@ pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
 /// Encodes bytes as in the JSON output of `etcdctl`.
 pub(crate) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
-}
-
-/// Prints a JSON array item by item, because it may not fit in memory.
-#[derive(Default)]
-pub(crate) struct JsonArray {
-    has_items: bool,
-}
-
-impl JsonArray {
-    pub(crate) fn print(&mut self, item: &Value) {
-        let separator = if self.has_items { ',' } else { '[' };
-        output::print(&format!("{separator}\n  {item}"));
-        self.has_items = true;
-    }
-
-    pub(crate) fn finish(self) {
-        output::print(if self.has_items { "\n]\n" } else { "[]\n" });
-    }
 }

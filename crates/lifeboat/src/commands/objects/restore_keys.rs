@@ -105,7 +105,7 @@ impl KeyAction {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    args.node.check().map_err(usage_error)?;
+    let node = args.node.options().map_err(usage_error)?;
     let keys = key_range(&[&args.name], args.prefix)?;
     let from = args.from.as_deref().map(|from| (from, &args.download));
     let (state, _download) = open_key_state(
@@ -114,9 +114,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         &args.backup_path,
         from,
     )?;
-    let connection = args
-        .node
-        .run_settings(ON_DEMAND, Trigger::Command)?
+    let connection = node
+        .backup_settings(ON_DEMAND, Trigger::Command)?
         .main
         .connection;
     let runtime = runtime()?;

@@ -2,7 +2,6 @@
 
 use super::object_output::warning_printer;
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
-use crate::cli::output;
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::LabelSelector;
 use kubernetes_objects::object_selection::parse_resource_args;
@@ -124,16 +123,12 @@ impl HistorySourceArgs {
         };
         let Some(from) = &self.from else {
             let repository = Repository::open_as_owner(&self.backup_path)?;
-            return Ok((
-                LocalHistory::from_directory(repository, options, warning_printer()),
-                None,
-            ));
+            let history = LocalHistory::from_directory(repository, options, warning_printer());
+            return Ok((history, None));
         };
         let scratch = std::env::temp_dir();
         let source = self.source.resolve(from, &self.backup_path, &scratch)?;
-        if let Some(latest) = &source.selected.latest {
-            output::note(&latest.reason);
-        }
+        source.explain_latest();
         let history =
             LocalHistory::from_snapshot(source.selected.path.clone(), options, warning_printer());
         Ok((history, Some(source)))

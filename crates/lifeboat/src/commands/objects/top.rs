@@ -1,5 +1,6 @@
 //! Implements `etcd-lifeboat top`, which shows what uses space in etcd and who writes it.
 
+use super::object_output::warning_printer;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::history_output::HistoryFormat;
 use crate::commands::objects::selector_args::EtcdPrefixArgs;
@@ -54,32 +55,26 @@ pub(crate) fn read(
     repository: Repository,
     prefix: &EtcdPrefixArgs,
 ) -> anyhow::Result<StorageUsageReport> {
-    let history = LocalHistory::from_directory(
-        repository,
-        prefix.options(),
-        super::object_output::warning_printer(),
-    );
+    let history = LocalHistory::from_directory(repository, prefix.options(), warning_printer());
     history.catch_up(None);
     let _permit = host::memory_guard::acquire_permit()?;
     Ok(history.top()?)
 }
 
 fn table(top: &StorageUsageReport) -> String {
-    let or_dash =
-        |text: &Option<String>| text.as_deref().map_or_else(|| "-".into(), output::one_line);
     // Most clusters do not share their etcd, so the prefix column is usually omitted.
     let has_prefixes = top.all.iter().any(|usage| usage.etcd_prefix.is_some());
     let skipped = usize::from(!has_prefixes);
     let rows = top.all.iter().take(MAX_ROWS).map(|usage| {
         let row = [
-            or_dash(&usage.etcd_prefix),
+            output::or_dash(usage.etcd_prefix.as_ref()),
             output::one_line(&kubectl_name(&usage.resource)),
-            or_dash(&usage.namespace),
+            output::or_dash(usage.namespace.as_ref()),
             usage.objects.to_string(),
             output::size(usage.bytes),
             usage.changes.to_string(),
             output::size(usage.changed_bytes),
-            or_dash(&usage.writer),
+            output::or_dash(usage.writer.as_ref()),
         ];
         row.into_iter().skip(skipped)
     });

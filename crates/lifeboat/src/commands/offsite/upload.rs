@@ -181,27 +181,26 @@ fn upload_previous_clusters(node: &NodeUploader<'_>, store: &dyn Store) {
              {problem}. The next `offsite copy` will retry"
         ));
     };
-    match previous {
-        Err(error) => warn(error.to_string()),
-        Ok(previous) => {
-            for (name, copied) in previous {
-                match copied {
-                    Ok(copied) if copied.copy.backup != name => output::note(&format!(
-                        "warning: the last backup taken before etcd was reset or restored \
-                         ({name}) is corrupt. Uploaded {} instead (kept until {} UTC). Check this \
-                         node's backup disk for errors",
-                        copied.copy.backup,
-                        format_utc(copied.expires)
-                    )),
-                    Ok(copied) => output::note(&format!(
-                        "also uploaded {name} (the last backup taken before etcd was reset or \
-                         restored): {}, kept until {} UTC",
-                        output::size(copied.sent_bytes),
-                        format_utc(copied.expires)
-                    )),
-                    Err(error) => warn(error.to_string()),
-                }
-            }
+    let previous = match previous {
+        Ok(previous) => previous,
+        Err(error) => return warn(error.to_string()),
+    };
+    for (name, copied) in previous {
+        match copied {
+            Ok(copied) if copied.copy.backup != name => output::note(&format!(
+                "warning: the last backup taken before etcd was reset or restored \
+                 ({name}) is corrupt. Uploaded {} instead (kept until {} UTC). Check this \
+                 node's backup disk for errors",
+                copied.copy.backup,
+                format_utc(copied.expires)
+            )),
+            Ok(copied) => output::note(&format!(
+                "also uploaded {name} (the last backup taken before etcd was reset or \
+                 restored): {}, kept until {} UTC",
+                output::size(copied.sent_bytes),
+                format_utc(copied.expires)
+            )),
+            Err(error) => warn(error.to_string()),
         }
     }
 }

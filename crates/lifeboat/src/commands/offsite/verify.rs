@@ -42,37 +42,36 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
     let store = args.dest.open()?;
     let (copies, expired) = backups_to_verify(&*store, &args.filter.to_filter(), args.all)?;
-    if copies.is_empty() {
-        output::error(&format!("no matching backups found in {}", store.name()));
-        return Ok(exit_code::FAILURE);
-    }
+    anyhow::ensure!(
+        !copies.is_empty(),
+        "no matching backups found in {}",
+        store.name()
+    );
     let mut decrypted = BTreeSet::new();
     let mut all_intact = true;
     let bar = TerminalProgress::new();
-    let rows: Vec<_> = copies
-        .into_iter()
-        .map(|copy| {
-            let signer = args.signer.as_deref();
-            let read = verify(&*store, &copy, identities.as_ref(), signer, &bar);
-            let result = match read {
-                Ok(read) => {
-                    if copy.key.encrypted {
-                        decrypted.insert(copy.key.lineage.cluster);
-                    }
-                    format!(
-                        "intact: {}, {}",
-                        counted(read.objects, "object"),
-                        output::size(read.bytes)
-                    )
+    let mut rows = Vec::new();
+    for copy in copies {
+        let signer = args.signer.as_deref();
+        let read = verify(&*store, &copy, identities.as_ref(), signer, &bar);
+        let result = match read {
+            Ok(read) => {
+                if copy.key.encrypted {
+                    decrypted.insert(copy.key.lineage.cluster);
                 }
-                Err(error) => {
-                    all_intact = false;
-                    format!("FAILED: {error}")
-                }
-            };
-            [copy.backup, copy.key.lineage.node, result].map(|text| output::one_line(&text))
-        })
-        .collect();
+                format!(
+                    "intact: {}, {}",
+                    counted(read.objects, "object"),
+                    output::size(read.bytes)
+                )
+            }
+            Err(error) => {
+                all_intact = false;
+                format!("FAILED: {error}")
+            }
+        };
+        rows.push([copy.backup, copy.key.lineage.node, result].map(|text| output::one_line(&text)));
+    }
     bar.finish();
     if expired > 0 {
         output::note(&format!(

@@ -1,9 +1,5 @@
 //! Implements `space`, which reports etcd's space usage and recovers from a NOSPACE alarm.
-//!
-//! - `on_node`: `etcd-lifeboat space`.
-//! - `kubectl_plugin`: `kubectl lifeboat space`, which runs that command in a backup server pod.
-//! - `flags`, `report`: their shared flags and output.
-//! - `object_deletion`: the prompt and progress of `--delete`.
+//! `kubectl_plugin` runs the command of `on_node` in a backup server pod.
 
 mod flags;
 #[cfg(feature = "kubernetes")]

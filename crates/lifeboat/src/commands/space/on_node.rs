@@ -78,10 +78,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let flags = &args.flags;
-    args.node.check().map_err(usage_error)?;
+    let node = args.node.options().map_err(usage_error)?;
     let target = LocalEtcdSettings {
-        platform: args.node.platform()?,
-        run: args.node.run_settings(ON_DEMAND, Trigger::Command)?.main,
+        platform: node.platform()?,
+        run: node.backup_settings(ON_DEMAND, Trigger::Command)?.main,
         backup_path: args.backup_path.clone(),
         quota_bytes: flags.quota,
     };
@@ -172,7 +172,7 @@ async fn delete_requested_objects(
     }
     let space = inspect_when_running(target, terminal).await?;
     let deletable = build_report(target, space, &ReclaimProgress::default(), limits).deletable;
-    let root = HostRoot(args.node.host_root());
+    let root = HostRoot(&args.node.host_root);
     let kubeconfig = args.kubeconfig.as_deref();
     let warn =
         |fallback: local_api_client::ApiServerFallbackWarning| output::note(&fallback.to_string());
@@ -217,8 +217,8 @@ fn build_report(
         space.live = (!objects.is_empty()).then(|| LiveDataSize {
             keys: objects.iter().map(|usage| usage.objects).sum(),
             bytes: objects.iter().map(|usage| usage.bytes).sum(),
-            is_current: space.revision == Some(record.snapshot.reached_revision()),
-            is_limit: space.revision == Some(record.snapshot.reached_revision()),
+            is_current: has_all,
+            is_limit: has_all,
         });
     }
     SpaceReport {

@@ -11,6 +11,7 @@ use policy::quota::cleanup_advice::cleanup_advice;
 use queries::result_line::ResourceStorageUsage;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use text::escape::counted;
 use text::shell::ShellCommand;
 use text::time::format_local;
 
@@ -214,10 +215,7 @@ impl SpaceReport {
 
 /// Renders the cluster's state and its members' sizes. `via` is the node or endpoint queried.
 pub(super) fn overview(space: &ClusterSpaceUsage, via: &str) -> String {
-    let members = match space.members.len() {
-        1 => "1 member".into(),
-        members => format!("{members} members"),
-    };
+    let members = counted(space.members.len(), "member");
     format!(
         "Cluster {:x}: {members}, queried via {}\n{}\n\n{}",
         space.cluster_id,
@@ -308,16 +306,10 @@ fn member_row(name: String, serving: &MemberDbStatus) -> [String; 7] {
 }
 
 fn objects_table(all: &[ResourceStorageUsage]) -> String {
-    if all.is_empty() {
-        return "Cannot determine what is using the space, because this node has no backup to analyze".into();
-    }
     let rows = all.iter().take(MAX_LISTED_RESOURCES).map(|usage| {
         [
             one_line(&kubernetes_objects::kubectl_name(&usage.resource)),
-            usage
-                .namespace
-                .as_deref()
-                .map_or_else(|| "-".into(), one_line),
+            output::or_dash(usage.namespace.as_ref()),
             usage.objects.to_string(),
             output::size(usage.bytes),
             output::size(usage.changed_bytes),
