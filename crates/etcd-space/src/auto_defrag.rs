@@ -77,7 +77,7 @@ pub async fn auto_defragment(
 async fn defrag_candidate(
     settings: &LocalEtcdSettings,
 ) -> Result<(Option<MemberClient>, u64, Vec<u64>)> {
-    let client = MemberClient::connect(&settings.run.connection).await?;
+    let client = settings.connect().await?;
     let status = client.status().await?;
     // A learner rejects the member list request, which etcd counts as a failure.
     if status.learner || !has_reclaimable_space(status.db_bytes, status.in_use_bytes) {

@@ -1,9 +1,8 @@
 //! Implements the member operations shared by interactive and automatic defragmentation.
 
 use super::error::Result;
-use crate::error::{bail, problem};
 use etcd_client::MemberClient;
-use recovery::error_context;
+use recovery::{bail, error_context, problem};
 use std::time::{Duration, Instant};
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,7 +11,6 @@ use kube::api::{
 };
 use kube::{Client, ResourceExt, discovery};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::{Duration, Instant};
 use text::escape::one_line;
 
@@ -44,47 +43,24 @@ pub enum BulkDeleteError {
 }
 
 /// Progress in counting or deleting one resource type.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BulkDeleteEvent {
+    #[error("counting {0}")]
     Counting(String),
+    #[error("the API server does not serve {0}")]
     NoSuchKind(String),
+    #[error("deleted {deleted} of {total} {kind}")]
     Progress {
         kind: String,
         deleted: u64,
         total: u64,
     },
-    Deleted {
-        kind: String,
-        deleted: u64,
-    },
+    #[error("deleted {deleted} {kind}")]
+    Deleted { kind: String, deleted: u64 },
+    #[error("skipped recently created or modified {0}, because the backup may not contain them")]
     SkippedNewer(String),
-    SomeFailed {
-        kind: String,
-        reasons: String,
-    },
-}
-
-impl fmt::Display for BulkDeleteEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Counting(kind) => write!(f, "counting {kind}"),
-            Self::NoSuchKind(kind) => write!(f, "the API server does not serve {kind}"),
-            Self::Progress {
-                kind,
-                deleted,
-                total,
-            } => write!(f, "deleted {deleted} of {total} {kind}"),
-            Self::Deleted { kind, deleted } => write!(f, "deleted {deleted} {kind}"),
-            Self::SkippedNewer(kind) => write!(
-                f,
-                "skipped recently created or modified {kind}, because the backup may not contain \
-                 them"
-            ),
-            Self::SomeFailed { kind, reasons } => {
-                write!(f, "some {kind} could not be deleted: {reasons}")
-            }
-        }
-    }
+    #[error("some {kind} could not be deleted: {reasons}")]
+    SomeFailed { kind: String, reasons: String },
 }
 
 pub struct DeletionCandidates {
@@ -99,7 +75,6 @@ pub struct DeletionCandidates {
 
 struct Page {
     items: Vec<Metadata>,
-    /// The continue token.
     continue_token: Option<String>,
     revision: Option<u64>,
 }
@@ -123,12 +98,8 @@ impl DeletionCandidates {
             group => group.map_err(|error| list_error(&kind, error))?,
         };
         // A group's preferred version may not include all of its resources.
-        let resources = group.resources_by_stability();
-        let resource = resources.into_iter().map(|(resource, _)| resource);
-        let Some(resource) = resource
-            .into_iter()
-            .find(|item| item.plural == deletion.plural)
-        else {
+        let mut resources = group.resources_by_stability().into_iter();
+        let Some((resource, _)) = resources.find(|(item, _)| item.plural == deletion.plural) else {
             return Ok(None);
         };
         let mut candidates = DeletionCandidates {
@@ -138,30 +109,24 @@ impl DeletionCandidates {
             held: 0,
             revision: None,
         };
-        let mut restarts = 0;
-        'list: loop {
-            (candidates.objects, candidates.held) = (0, 0);
-            let mut next = None;
-            loop {
-                let Page {
-                    items: page,
-                    continue_token,
-                    revision,
-                } = match candidates.fetch_page(client, next).await {
-                    Err(error) if is_list_expired(&error) && restarts < MAX_LIST_RESTARTS => {
-                        restarts += 1;
-                        continue 'list;
-                    }
-                    page => page.map_err(|error| list_error(&kind, error))?,
-                };
-                let held = page.iter().filter(|item| has_finalizers(item)).count() as u64;
-                candidates.revision = revision;
-                candidates.held += held;
-                candidates.objects += page.len() as u64 - held;
-                if continue_token.is_none() {
-                    return Ok(Some(candidates));
+        let (mut next, mut restarts) = (None, 0);
+        loop {
+            let page = match candidates.fetch_page(client, next.take()).await {
+                Err(error) if is_list_expired(&error) && restarts < MAX_LIST_RESTARTS => {
+                    restarts += 1;
+                    (candidates.objects, candidates.held) = (0, 0);
+                    continue;
                 }
-                next = continue_token;
+                page => page.map_err(|error| list_error(&kind, error))?,
+            };
+            let items = page.items;
+            let held = items.iter().filter(|item| has_finalizers(item)).count() as u64;
+            candidates.revision = page.revision;
+            candidates.held += held;
+            candidates.objects += items.len() as u64 - held;
+            next = page.continue_token;
+            if next.is_none() {
+                return Ok(Some(candidates));
             }
         }
     }
@@ -184,13 +149,11 @@ impl DeletionCandidates {
                 list => break list?,
             }
         };
+        let revision = list.metadata.resource_version;
         Ok(Page {
             items: list.items,
             continue_token: list.metadata.continue_.filter(|token| !token.is_empty()),
-            revision: list
-                .metadata
-                .resource_version
-                .and_then(|text| text.parse().ok()),
+            revision: revision.and_then(|text| text.parse().ok()),
         })
     }
 
@@ -230,24 +193,21 @@ impl DeletionCandidates {
         let mut last_report = Instant::now();
         let (mut next, mut restarts, mut passes) = (None, 0, 1);
         loop {
-            let Page {
-                items: page,
-                continue_token,
-                ..
-            } = match self.fetch_page(client, next.take()).await {
+            let page = match self.fetch_page(client, next.take()).await {
                 Err(error) if is_list_expired(&error) && restarts < MAX_LIST_RESTARTS => {
                     restarts += 1;
                     continue;
                 }
                 page => page.map_err(|error| list_error(&kind, error))?,
             };
-            let (newer, page): (Vec<_>, Vec<_>) = page
+            let (newer, objects): (Vec<_>, Vec<_>) = page
+                .items
                 .into_iter()
                 .filter(|object| !has_finalizers(object))
                 .partition(|object| self.is_newer(object));
             outcome.has_newer |= !newer.is_empty();
             let before = outcome.deleted;
-            let mut deletions = stream::iter(&page)
+            let mut deletions = stream::iter(&objects)
                 .map(async |object| (object, self.delete_one(client, object).await))
                 .buffer_unordered(MAX_CONCURRENT_DELETES);
             while let Some((object, deleted)) = deletions.next().await {
@@ -267,14 +227,14 @@ impl DeletionCandidates {
                 }
             }
             // If every deletion on a page fails, the rest would fail too.
-            if !page.is_empty() && outcome.deleted == before && passes == 1 {
+            if !objects.is_empty() && outcome.deleted == before && passes == 1 {
                 return Err(BulkDeleteError::Delete {
                     kind,
                     deleted: outcome.deleted,
                     reasons: outcome.reasons(),
                 });
             }
-            next = continue_token;
+            next = page.continue_token;
             if next.is_none() {
                 if outcome.failed.is_empty() || passes >= MAX_ATTEMPTS {
                     return Ok(outcome);

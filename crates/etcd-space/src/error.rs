@@ -24,17 +24,3 @@ fn lines(refusals: &[ReclaimRefusal]) -> String {
     let lines: Vec<_> = refusals.iter().map(ReclaimRefusal::to_string).collect();
     lines.join("\n  also: ")
 }
-
-macro_rules! problem {
-    ($($text:tt)*) => {
-        recovery::RecoveryError::Blocked(format!($($text)*))
-    };
-}
-
-macro_rules! bail {
-    ($($text:tt)*) => {
-        return Err($crate::error::problem!($($text)*).into())
-    };
-}
-
-pub(crate) use {bail, problem};

@@ -1,7 +1,6 @@
 //! Reaches every member from this node and queries its space usage, without changing anything.
 
 use super::error::{Result, SpaceError};
-use crate::error::bail;
 use crate::plan::{
     ClusterSpaceUsage, EtcdAlarm, InspectedMember, MemberAvailability, MemberDbStatus,
     MemberUnavailableReason, ReclaimRefusal,
@@ -9,10 +8,10 @@ use crate::plan::{
 use backup::BackupRunSettings;
 use etcd_client::{
     AlarmKind, ConnectionConfig, MemberClient, MemberError, MemberListEntry, MemberMetrics,
-    MemberStatus, local_metrics, peer_metrics,
+    local_metrics, peer_metrics,
 };
 use platform::Platform;
-use recovery::RecoveryError;
+use recovery::{RecoveryError, bail};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use text::escape::one_line;
@@ -47,7 +46,11 @@ impl LocalEtcdSettings {
         }
     }
 
-    pub(super) async fn local_metrics(&self) -> MemberMetrics {
+    pub(super) async fn connect(&self) -> Result<MemberClient, MemberError> {
+        MemberClient::connect(&self.run.connection).await
+    }
+
+    async fn local_metrics(&self) -> MemberMetrics {
         local_metrics(&self.run.connection, &self.run.metrics_urls).await
     }
 
@@ -100,7 +103,7 @@ async fn inspect_once(settings: &LocalEtcdSettings) -> Result<ClusterSpaceUsage>
             member: settings.run.connection.endpoint.clone(),
         }]));
     }
-    let client = MemberClient::connect(&settings.run.connection).await?;
+    let client = settings.connect().await?;
     let status = client.status().await?;
     let peers = client.members().await?;
     let mut revision = client.linearizable_revision().await?;
@@ -288,7 +291,7 @@ async fn fetch_member_status(
     let has_quorum = revision.is_some();
     let revision = revision.unwrap_or_default();
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    let status: MemberStatus = loop {
+    let status = loop {
         let status = client.status().await?;
         if status.revision >= revision || Instant::now() >= deadline {
             break status;
@@ -303,8 +306,7 @@ async fn fetch_member_status(
     }
     // Metrics can miss a defragmentation: when one ends, it hides another that was queued behind
     // it.
-    let reads = || client.linearizable_revision();
-    if has_quorum && !status.learner && reads().await?.is_none() {
+    if has_quorum && !status.learner && client.linearizable_revision().await?.is_none() {
         return Err(
             "it is not serving reads, possibly because it is being defragmented or its disk is \
              hung"
@@ -313,25 +315,20 @@ async fn fetch_member_status(
     }
     // Read the metrics again, because a defragmentation may have started since. If they are
     // unavailable, these values remain unknown.
-    let MemberMetrics {
-        quota_bytes,
-        is_defragmenting,
-        open_snapshots,
-        ..
-    } = metrics().await;
+    let after = metrics().await;
     Ok(MemberDbStatus {
         endpoint: client.endpoint().into(),
         version: status.version,
         size_bytes: status.db_bytes,
         in_use_bytes: status.in_use_bytes,
-        quota_bytes: status.quota_bytes.or(quota_bytes),
+        quota_bytes: status.quota_bytes.or(after.quota_bytes),
         is_quota_assumed: false,
-        is_unmonitored: open_snapshots.is_none(),
+        is_unmonitored: after.open_snapshots.is_none(),
         free_disk_bytes: None,
         is_leader: status.leader == status.member_id,
         is_learner: status.learner,
         is_behind: status.revision < revision,
-        is_defragmenting: is_defragmenting.unwrap_or_default(),
+        is_defragmenting: after.is_defragmenting.unwrap_or_default(),
     })
 }
 
@@ -342,22 +339,15 @@ fn free_disk_bytes(settings: &LocalEtcdSettings) -> Option<u64> {
 
 /// Returns whether an administrator has disabled OpenShift's defragmentation controller.
 async fn is_openshift_defrag_disabled(client: &MemberClient) -> bool {
-    let stored = client
-        .get_serializable(OPENSHIFT_ETCD_KEY)
-        .await
-        .ok()
-        .flatten();
-    stored.is_some_and(|value| has_defrag_disabled_condition(&value))
+    let stored = client.get_serializable(OPENSHIFT_ETCD_KEY).await;
+    matches!(stored, Ok(Some(value)) if has_defrag_disabled_condition(&value))
 }
 
 fn has_defrag_disabled_condition(etcd: &[u8]) -> bool {
     let etcd: serde_json::Value = serde_json::from_slice(etcd).unwrap_or_default();
     let conditions = etcd.pointer("/status/conditions");
-    let mut conditions = conditions
-        .and_then(|all| all.as_array())
-        .into_iter()
-        .flatten();
-    conditions.any(|condition| {
+    let conditions = conditions.and_then(|all| all.as_array());
+    conditions.into_iter().flatten().any(|condition| {
         condition.get("type").and_then(|name| name.as_str()) == Some("DefragControllerDisabled")
             && condition.get("status").and_then(|status| status.as_str()) == Some("True")
     })

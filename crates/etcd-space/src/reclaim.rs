@@ -2,19 +2,18 @@
 
 use super::error::{Result, SpaceError};
 use super::wait_until_ready::{inspect_when_ready, is_interrupted_by_restart};
-use crate::defrag_member::{DefragOutcome, defragment_member, move_leader};
-use crate::error::{bail, problem};
+use crate::defrag_member::{defragment_member, move_leader};
 use crate::inspect::LocalEtcdSettings;
 use crate::plan::{
     ClusterSpaceUsage, DefragPauseEstimate, DefragSafetyLimits, LiveDataSize, ReclaimProgress,
-    ReclaimRefusal, ReclaimStep, caveats, refusals, remaining_steps,
+    ReclaimRefusal, ReclaimStep, caveats, defragments, refusals, remaining_steps,
 };
 use crate::safety_backup::{
     current_live_data, ensure_backup, measure_live_data_with_timeout, wait_and_lock_backups,
 };
 use disk::DiskWatchdog;
 use etcd_client::{AlarmKind, ConnectionConfig, MemberClient};
-use recovery::{Console, ConsoleMessage, RecoveryError, error_context};
+use recovery::{Console, ConsoleMessage, RecoveryError, bail, error_context, problem};
 use repository::change_log::{ChangeLog, ChangeLogSyncOutcome};
 use repository::directory::{LockedRepository, Repository};
 use std::time::{Duration, Instant};
@@ -145,9 +144,7 @@ impl ReclaimRun<'_> {
         let others: Vec<_> = cluster
             .responding_members()
             .filter(|(member, status)| {
-                let defragments =
-                    |step: &ReclaimStep| matches!(step, ReclaimStep::Defragment { id, .. } if *id == member.id);
-                status.free_disk_bytes.is_none() && steps.iter().any(defragments)
+                status.free_disk_bytes.is_none() && defragments(steps, member.id)
             })
             .map(|(member, status)| {
                 let needed = size(cluster.size_after_defrag(status));
@@ -237,7 +234,7 @@ impl ReclaimRun<'_> {
                 Err(alarm_returned_error().into())
             }
             ReclaimStep::ClearAlarm => {
-                let local = self.connect_to_member(cluster, None).await?;
+                let local = self.settings.connect().await?;
                 for member in cluster.clearable_alarms() {
                     local.disarm_no_space_alarm(member).await?;
                 }
@@ -256,25 +253,19 @@ impl ReclaimRun<'_> {
         Ok(())
     }
 
-    /// Connects to member `id`, or to the local member if `id` is `None`.
     async fn connect_to_member(
         &self,
         cluster: &ClusterSpaceUsage,
-        id: Option<u64>,
+        id: u64,
     ) -> Result<MemberClient> {
-        let connection = match id {
-            None => self.settings.run.connection.clone(),
-            Some(id) => self.member_connection(cluster, id)?,
-        };
-        Ok(MemberClient::connect(&connection).await?)
+        Ok(MemberClient::connect(&self.member_connection(cluster, id)?).await?)
     }
 
     fn member_connection(&self, cluster: &ClusterSpaceUsage, id: u64) -> Result<ConnectionConfig> {
-        let mut responding = cluster.responding_members();
-        let found = responding.find(|(member, _)| member.id == id);
-        let (_, responding) =
-            found.ok_or_else(|| problem!("{} is no longer responding", cluster.member_name(id)))?;
-        Ok(self.settings.connection_to(&responding.endpoint))
+        let status = cluster
+            .member_status(id)
+            .ok_or_else(|| problem!("{} is no longer responding", cluster.member_name(id)))?;
+        Ok(self.settings.connection_to(&status.endpoint))
     }
 
     async fn compact(&mut self, cluster: &ClusterSpaceUsage) -> Result<()> {
@@ -284,7 +275,7 @@ impl ReclaimRun<'_> {
         // Keep the newest change: if it is a deletion, a watch that resumes there would miss it
         // (etcd-io/etcd#17780). The exception is a change to many keys, because a bulk deletion may
         // be all that frees space.
-        let local = self.connect_to_member(cluster, None).await?;
+        let local = self.settings.connect().await?;
         let revision = match local.changed_multiple_keys(revision).await {
             Ok(true) => revision,
             _ => revision.saturating_sub(1),
@@ -294,7 +285,7 @@ impl ReclaimRun<'_> {
             .report(&format!("compacting up to revision {revision}"));
         // Each member compacts independently, and defragmenting it earlier would free nothing.
         for (member, _) in cluster.responding_members() {
-            let client = self.connect_to_member(cluster, Some(member.id)).await?;
+            let client = self.connect_to_member(cluster, member.id).await?;
             let context = format!("compaction failed on {}", cluster.member_name(member.id));
             client
                 .compact(revision)
@@ -310,10 +301,8 @@ impl ReclaimRun<'_> {
         let backups = self.settings.backup_path.clone();
         let reading = move || {
             let repository = Repository::open(&backups).ok()?;
-            Some(
-                ChangeLog::for_repository(&repository)
-                    .request_sync(&repository, CHANGE_LOG_TIMEOUT),
-            )
+            let log = ChangeLog::for_repository(&repository);
+            Some(log.request_sync(&repository, CHANGE_LOG_TIMEOUT))
         };
         let read = self
             .disk
@@ -345,11 +334,10 @@ impl ReclaimRun<'_> {
             // The cluster may have changed during the wait, so inspect it again.
             return Ok(());
         }
-        let client = self.connect_to_member(cluster, Some(id)).await?;
+        let client = self.connect_to_member(cluster, id).await?;
         let status = client.status().await?;
-        let mut responding = cluster.responding_members();
-        let has_shrunk =
-            responding.any(|(peer, before)| peer.id == id && status.db_bytes < before.size_bytes);
+        let before = cluster.member_status(id);
+        let has_shrunk = before.is_some_and(|before| status.db_bytes < before.size_bytes);
         if has_shrunk || status.leader == id && cluster.members.len() > 1 {
             // Something else defragmented the member or it became the leader, so inspect again.
             return Ok(());
@@ -358,17 +346,13 @@ impl ReclaimRun<'_> {
             "defragmenting {name} (may take up to {}s)",
             pause.longest_s
         ));
-        let DefragOutcome {
-            before_bytes,
-            after_bytes,
-            took,
-        } = defragment_member(&client, name).await?;
+        let outcome = defragment_member(&client, name).await?;
         self.done.defragmented.insert(id);
         self.console.report(&format!(
             "defragmented {name}: database size is now {} (was {}); took {:.1}s",
-            size(after_bytes),
-            size(before_bytes),
-            took.as_secs_f32()
+            size(outcome.after_bytes),
+            size(outcome.before_bytes),
+            outcome.took.as_secs_f32()
         ));
         Ok(())
     }
@@ -418,14 +402,14 @@ impl ReclaimRun<'_> {
                 cluster.member_name(from)
             );
         }
-        let leader = self.connect_to_member(cluster, Some(from)).await?;
+        let leader = self.connect_to_member(cluster, from).await?;
         move_leader(&leader, from, to).await
     }
 
     /// Performs a test write, then watches for alarms, because the client that filled etcd may do
     /// so again.
     async fn verify_writable(&self, cluster: &ClusterSpaceUsage, was_full: bool) -> Result<()> {
-        let local = self.connect_to_member(cluster, None).await?;
+        let local = self.settings.connect().await?;
         if !local.accepts_writes().await? {
             check_alarms(&local, cluster).await?;
             return Err(alarm_returned_error().into());
@@ -446,7 +430,7 @@ impl ReclaimRun<'_> {
             }
             tokio::time::sleep(remaining.min(POLL_INTERVAL * 4)).await;
             // Reconnect, because etcd's auth token may have expired.
-            check_alarms(&self.connect_to_member(cluster, None).await?, cluster).await?;
+            check_alarms(&self.settings.connect().await?, cluster).await?;
             if last_report.elapsed() >= REPORT_INTERVAL {
                 last_report = Instant::now();
                 self.console.report(&format!(

@@ -2,20 +2,18 @@
 
 use super::error::{Result, SpaceError};
 use super::wait_until_ready::inspect_when_ready;
-use crate::error::{bail, problem};
 use crate::inspect::LocalEtcdSettings;
 use crate::plan::{
     ClusterSpaceUsage, DefragSafetyLimits, LiveDataSize, ReclaimProgress, ReclaimRefusal, refusals,
 };
 use backup::{BackupRunError, BackupRunner};
 use disk::{DiskWatchdog, run_without_runtime};
-use etcd_client::MemberClient;
 use jiff::Timestamp;
 use policy::failure_reason::FailureReason;
 use policy::metadata::{BackupMetadata, Level};
 use policy::retention::rules::RetentionLimit;
 use policy::retention::tiers::RetentionConfig;
-use recovery::Console;
+use recovery::{Console, bail, problem};
 use repository::directory::{LockedRepository, Repository, RepositoryError};
 use state_view::StateView;
 use std::ops::ControlFlow;
@@ -33,15 +31,20 @@ const NO_BACKUP_ADVICE: &str = "If the problem is the backup disk, free up space
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
 const FIND_BACKUP_ACTIVITY: &str = "looking for the most recent backup";
 
-/// Returns the directory and metadata of the newest verified backup of any cluster.
-fn find_newest_verified(backups: &Path) -> Option<(PathBuf, BackupMetadata)> {
-    let repository = Repository::open(backups).ok()?;
-    let entries = repository.local_entries().ok()?;
-    entries.iter().find_map(|entry| {
-        let record = entry.metadata()?;
-        let is_verified = record.verified.contains(&Level::Content);
-        is_verified.then(|| (backups.join(&entry.name), record.clone()))
-    })
+/// Returns a disk operation that finds the directory and metadata of the newest verified backup of
+/// any cluster.
+fn find_newest(
+    settings: &LocalEtcdSettings,
+) -> impl FnOnce() -> Option<(PathBuf, BackupMetadata)> + use<> {
+    let backups = settings.backup_path.clone();
+    move || {
+        let entries = Repository::open(&backups).ok()?.local_entries().ok()?;
+        entries.iter().find_map(|entry| {
+            let record = entry.metadata()?;
+            let is_verified = record.verified.contains(&Level::Content);
+            is_verified.then(|| (backups.join(&entry.name), record.clone()))
+        })
+    }
 }
 
 fn is_same_cluster(record: &BackupMetadata, cluster: &ClusterSpaceUsage) -> bool {
@@ -55,11 +58,8 @@ pub fn newest_cluster_backup(
     settings: &LocalEtcdSettings,
     cluster: &ClusterSpaceUsage,
 ) -> Option<(PathBuf, BackupMetadata)> {
-    let backups = settings.backup_path.clone();
-    let found = run_without_runtime(FIND_BACKUP_ACTIVITY, move || find_newest_verified(&backups));
-    found
-        .ok()?
-        .filter(|(_, record)| is_same_cluster(record, cluster))
+    let found = run_without_runtime(FIND_BACKUP_ACTIVITY, find_newest(settings)).ok()?;
+    found.filter(|(_, record)| is_same_cluster(record, cluster))
 }
 
 /// Measures the live data if the newest verified backup is up to date.
@@ -69,15 +69,10 @@ pub(super) async fn current_live_data(
     cluster: &ClusterSpaceUsage,
     console: &dyn Console,
 ) -> Option<LiveDataSize> {
-    let backups = settings.backup_path.clone();
-    let found = disk
-        .run(FIND_BACKUP_ACTIVITY, move || find_newest_verified(&backups))
-        .await;
+    let found = disk.run(FIND_BACKUP_ACTIVITY, find_newest(settings)).await;
     let found = found.inspect_err(|hang| console.report(&hang.to_string()));
-    let (path, record) = found
-        .ok()?
-        .filter(|(_, record)| is_same_cluster(record, cluster))?;
-    if !is_current(&record, cluster) {
+    let (path, record) = found.ok()??;
+    if !is_same_cluster(&record, cluster) || !is_current(&record, cluster) {
         return None;
     }
     console.report("reading the most recent backup");
@@ -150,9 +145,8 @@ pub async fn back_up_before_deletion(
     if !refusals.is_empty() {
         return Err(SpaceError::Refused(refusals));
     }
-    ensure_backup(settings, &DiskWatchdog::default(), &cluster, console)
-        .await
-        .map(|_| ())
+    ensure_backup(settings, &DiskWatchdog::default(), &cluster, console).await?;
+    Ok(())
 }
 
 /// Returns the newest backup if it is up to date, or takes a new one. If the disk is too full for
@@ -163,10 +157,7 @@ pub(super) async fn ensure_backup(
     cluster: &ClusterSpaceUsage,
     console: &dyn Console,
 ) -> Result<SafetyBackup> {
-    let backups = settings.backup_path.clone();
-    let newest = disk
-        .run(FIND_BACKUP_ACTIVITY, move || find_newest_verified(&backups))
-        .await;
+    let newest = disk.run(FIND_BACKUP_ACTIVITY, find_newest(settings)).await;
     let newest = newest.map_err(|hang| problem!("{hang}\n{NO_BACKUP_ADVICE}"))?;
     // A node can run several etcd clusters, and the backups of one would displace another's.
     if let Some((path, record)) = &newest
@@ -235,7 +226,7 @@ async fn has_all_writes(
         return false;
     };
     let since = record.snapshot.reached_revision();
-    let Ok(client) = MemberClient::connect(&settings.run.connection).await else {
+    let Ok(client) = settings.connect().await else {
         return false;
     };
     // If the query fails, assume that writes are missing.
@@ -262,14 +253,9 @@ async fn take_backup(
     };
     let deadline = Instant::now() + RUNNING_BACKUP_TIMEOUT;
     let mut is_reported = false;
+    let retention = RetentionConfig::without_tiers(RetentionLimit::None);
     let result = loop {
-        match runner
-            .run(
-                &settings.run,
-                RetentionConfig::without_tiers(RetentionLimit::None),
-            )
-            .await
-        {
+        match runner.run(&settings.run, retention).await {
             Err(BackupRunError::Repository(RepositoryError::Locked { .. }))
                 if Instant::now() < deadline =>
             {
@@ -317,16 +303,10 @@ pub(super) async fn wait_and_lock_backups(
     let mut is_reported = false;
     loop {
         let backups = settings.backup_path.clone();
-        let locking = move || {
-            Repository::open(&backups)
-                .ok()
-                .map(|repository| repository.lock())
-        };
-        let locked = match disk.run("locking the backup directory", locking).await {
-            Ok(Some(locked)) => locked,
-            Ok(None) => return Ok(None),
-            // No backup can run on a hung disk, and the code that reads from it reports the hang.
-            Err(_) => return Ok(None),
+        let locking = move || Some(Repository::open(&backups).ok()?.lock());
+        // No backup can run on a hung disk, and the code that reads from it reports the hang.
+        let Ok(Some(locked)) = disk.run("locking the backup directory", locking).await else {
+            return Ok(None);
         };
         match locked {
             Err(RepositoryError::Locked { .. }) if Instant::now() < deadline => {

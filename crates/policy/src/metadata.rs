@@ -26,18 +26,6 @@ pub const ON_DEMAND: &str = "on-demand";
 /// display it with [`BackupMetadata::omissions`].
 pub const V2_DATA_NOTE: &str = "etcd has data in its old API v2. No snapshot contains it, and etcd 3.6 does not start with it. If a program still needs it, let that program keep it elsewhere. Else delete it";
 
-/// Returns the display text for an entry of [`BackupMetadata::not_backed_up`].
-fn not_backed_up_text(stored: &str) -> &str {
-    match stored {
-        V2_DATA_NOTE => {
-            "etcd contains legacy v2 API data, which is not included in snapshots and \
-             prevents etcd 3.6 from starting. Migrate the data if an application still \
-             needs it; otherwise delete it"
-        }
-        other => other,
-    }
-}
-
 /// Returns whether `name` is a valid name for a `Backup` resource, that is, a lowercase DNS name.
 #[must_use]
 pub fn is_valid_origin(name: &str) -> bool {
@@ -166,9 +154,14 @@ pub enum MetadataError {
 impl BackupMetadata {
     /// Returns what the backup does not contain, worded for display.
     pub fn omissions(&self) -> impl Iterator<Item = &str> {
-        self.not_backed_up
-            .iter()
-            .map(|note| not_backed_up_text(note))
+        self.not_backed_up.iter().map(|note| match note.as_str() {
+            V2_DATA_NOTE => {
+                "etcd contains legacy v2 API data, which is not included in snapshots and \
+                 prevents etcd 3.6 from starting. Migrate the data if an application still \
+                 needs it; otherwise delete it"
+            }
+            other => other,
+        })
     }
 
     /// Returns the bytes written for this backup, excluding shared pages.

@@ -83,13 +83,9 @@ fn plausible_incarnations(candidates: &[BackupCandidate]) -> BTreeSet<Option<usi
         let Some(incarnation) = backup.incarnation else {
             continue;
         };
-        let since = backup
-            .recorded_incarnation
-            .as_ref()
-            .map(|incarnation| incarnation.since);
-        let lasted = since.map_or(SignedDuration::ZERO, |since| {
-            backup.started_at.duration_since(since)
-        });
+        let recorded = backup.recorded_incarnation.as_ref();
+        let since = recorded.map_or(backup.started_at, |recorded| recorded.since);
+        let lasted = backup.started_at.duration_since(since);
         let known = incarnations
             .entry(incarnation)
             .or_insert((backup.sequence, lasted));

@@ -1,10 +1,8 @@
 //! Checks whether a backup is compatible with the node on which it will be restored.
 
 use kubernetes_objects::encryption_config::EncryptedResources;
+use policy::quota::usage::{DEFAULT_QUOTA_BYTES, is_nearly_full};
 use text::shell::ShellCommand;
-
-/// etcd's default quota (etcd-io/etcd: `DefaultQuotaBytes` in `server/storage/quota.go`).
-const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// A certificate or key file that identifies a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -185,7 +183,7 @@ pub fn check_quota_fit(db_bytes: u64, flag: Option<&str>) -> QuotaFit {
              --quota-backend-bytes first"
         ));
     }
-    if policy::quota::usage::is_nearly_full(db_bytes, quota) {
+    if is_nearly_full(db_bytes, quota) {
         QuotaFit::NearlyFull(format!(
             "etcd will be close to its quota and may soon reject writes: {sizes}. Increase \
              etcd's --quota-backend-bytes, or defragment etcd soon after the restore"
@@ -233,11 +231,7 @@ fn compare_encryption(
     issues: &mut CompatibilityIssues,
 ) {
     let mut node_keys = Vec::new();
-    for provider in node
-        .encryption
-        .iter()
-        .flat_map(|resources| &resources.providers)
-    {
+    for provider in node.encryption.iter().flat_map(|entry| &entry.providers) {
         let names = provider.keys.iter().chain(&provider.plugin);
         node_keys.extend(names.map(|name| (provider.provider.as_str(), name.as_str())));
     }

@@ -66,15 +66,19 @@ pub enum RecoveryError {
 
 pub(crate) type Result<T, E = RecoveryError> = std::result::Result<T, E>;
 
+/// Formats a [`RecoveryError::Blocked`].
+#[macro_export]
 macro_rules! problem {
     ($($text:tt)*) => {
-        $crate::error::RecoveryError::Blocked(format!($($text)*))
+        $crate::RecoveryError::Blocked(format!($($text)*))
     };
 }
 
+/// Returns early with a [`RecoveryError::Blocked`].
+#[macro_export]
 macro_rules! bail {
     ($($text:tt)*) => {
-        return Err($crate::error::problem!($($text)*).into())
+        return Err($crate::RecoveryError::Blocked(format!($($text)*)).into())
     };
 }
 

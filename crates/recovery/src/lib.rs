@@ -6,13 +6,6 @@
 //! on metadata alone. The administrator must list each unreachable member, because it could still
 //! be running with the old data. On platforms that have their own restore tools, the commands for
 //! those tools are shown instead.
-//!
-//! - `inspect`, [`diagnosis`]: examine the node, its peers and its backups, and propose a command.
-//! - `preflight`, [`backup_compatibility`]: check a restore before it changes anything.
-//! - `operations`, [`journal`]: start, resume and roll back journaled operations.
-//! - `control_plane`: stops and starts components, and moves manifests and member directories.
-//! - [`instructions`]: the recovery steps that are shown to the user.
-//! - `runbook`: those steps as a printable document.
 
 pub mod backup_compatibility;
 mod console;
@@ -23,7 +16,6 @@ mod gather_diagnosis_inputs;
 mod inspect;
 pub mod instructions;
 pub mod journal;
-mod local_backups;
 mod local_node;
 mod new_machine_instructions;
 mod operations;

@@ -4,12 +4,11 @@ use super::platform_restore_advice::{
     is_openshift, platform_restore_advice, platform_without_etcd,
 };
 use crate::control_plane::{
-    ComponentManager, ControlPlaneError, JournalFile, MemberDirs, STATE_DIR, StaticPodManifests,
+    ComponentManager, ControlPlaneError, JournalFile, MemberDirs, STATE_DIR,
 };
 use crate::error::{RecoveryError, Result, error_context, problem};
 use crate::journal::rollback_action::{RollbackAction, RollbackPreconditions};
 use crate::journal::{Journal, OperationStep};
-use crate::local_backups::recorded_member;
 use disk::durable_file;
 use etcd_client::{ConnectionConfig, EtcdCredentials};
 use host::host_root::HostRoot;
@@ -19,6 +18,8 @@ use platform::control_plane::{
 };
 use platform::join_settings::{edit_manifest_to_join, edit_service_to_join};
 use platform::{LocatedEtcd, NodeFiles, Platform, RestoreMethod};
+use policy::metadata::RecordedClusterMember;
+use repository::directory::Repository;
 use restore::RecoveryTarget;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,7 +31,7 @@ const MICROSHIFT_CONFIG_DIR: &str = "/etc/microshift";
 
 /// A node whose control plane can be stopped and started.
 pub struct LocalNode {
-    located: LocatedEtcd,
+    pub(crate) located: LocatedEtcd,
     user: Option<EtcdCredentials>,
     /// Includes stopped components.
     pub(crate) control_plane: ControlPlane,
@@ -164,7 +165,6 @@ impl LocalNode {
             control_plane.member.peer_urls = recorded.peer_urls.join(",");
         }
         let journal_file = JournalFile::for_node(Path::new("/"));
-        let manifests = StaticPodManifests::new(Path::new(MANIFESTS_DIR), &stopped_dir());
         let mut node = LocalNode {
             journal: journal_file.read()?,
             loaded_rollback_action: None,
@@ -172,7 +172,7 @@ impl LocalNode {
             user,
             control_plane,
             journal_file,
-            manager: ComponentManager::new(manifests),
+            manager: ComponentManager::new(Path::new(MANIFESTS_DIR), &stopped_dir()),
             backup_path: backup_path.into(),
         };
         node.loaded_rollback_action = node.current_rollback_action();
@@ -206,10 +206,6 @@ impl LocalNode {
         let mut urls: Vec<_> = urls.map(|url| url.trim().to_string()).collect();
         urls.sort();
         urls
-    }
-
-    pub(crate) fn discovered_etcd(&self) -> &LocatedEtcd {
-        &self.located
     }
 
     /// Returns whether the on-disk member is restorable. MicroShift has no etcd binary to replay a
@@ -281,6 +277,11 @@ impl LocalNode {
         etcd.ok_or_else(|| problem!("this node does not run etcd"))
     }
 
+    pub(crate) fn api_server_component(&self) -> Option<&InstalledComponent> {
+        self.control_plane
+            .component(ControlPlaneComponent::KubeApiserver)
+    }
+
     pub(crate) fn etcd_processes(&self) -> Result<Vec<i32>> {
         let etcd = self.etcd_component()?;
         Ok(self.manager.processes(&etcd.started_by, &etcd.command)?)
@@ -326,4 +327,19 @@ impl LocalNode {
             Ok(self.manager.replace_stopped(file, &joined)?)
         }
     }
+}
+
+/// Returns this node's member as recorded in its newest backup.
+fn recorded_member(backup_path: &Path) -> Option<RecordedClusterMember> {
+    let entries = Repository::open(backup_path).and_then(|repository| repository.entries());
+    let entries = entries.ok()?;
+    let records = entries
+        .iter()
+        .filter_map(|entry| Some((entry.metadata()?, entry)));
+    // Use an imported backup only if this node has taken none, as on a new machine.
+    let (newest, _) = records
+        .max_by_key(|(record, entry)| (!entry.is_secondary, record.sequence, &entry.name))?;
+    let mut members = newest.members.iter();
+    let local = members.find(|member| member.id == newest.member.id)?;
+    Some(local.clone()).filter(|local| !local.name.is_empty() && !local.peer_urls.is_empty())
 }

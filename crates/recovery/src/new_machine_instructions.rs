@@ -3,11 +3,9 @@
 
 use crate::control_plane::STATE_DIR;
 use crate::error::Result;
-use crate::instructions::cluster_restore;
-use crate::instructions::kubeadm;
-use crate::local_backups::best_backup;
+use crate::instructions::{cluster_restore, kubeadm};
 use platform::control_plane::MANIFESTS_DIR;
-use restore::{RestoreSource, cluster_uid, resolve_snapshot};
+use restore::{RestoreSource, cluster_uid, find_latest_backup, resolve_snapshot};
 use std::path::Path;
 use text::escape::one_line;
 use text::manual_steps::format_numbered;
@@ -30,10 +28,8 @@ pub(super) fn instructions(backups: &Path, requested: Option<&str>) -> Result<Ve
              healthy, join it to the cluster:"
                 .into(),
         );
-        lines.extend(format_numbered(&kubeadm::replace_node(
-            &hostname,
-            "HEALTHY-NODE",
-        )));
+        let steps = kubeadm::replace_node(&hostname, "HEALTHY-NODE");
+        lines.extend(format_numbered(&steps));
     }
     lines.extend(extraction_instructions(backups, requested)?);
     Ok(lines)
@@ -47,9 +43,9 @@ pub(super) fn instructions(backups: &Path, requested: Option<&str>) -> Result<Ve
 fn extraction_instructions(backups: &Path, requested: Option<&str>) -> Result<Vec<String>> {
     let path = match requested {
         Some(requested) => resolve_snapshot(requested, backups)?.path,
-        None => match best_backup(backups, |_| true, cluster_uid) {
-            Some(best) => backups.join(best.name),
-            None => return Ok(Vec::new()),
+        None => match find_latest_backup(backups, |_| true, cluster_uid) {
+            Ok(Some(latest)) => backups.join(latest.entry.name),
+            Ok(None) | Err(_) => return Ok(Vec::new()),
         },
     };
     let Some(record) = RestoreSource::open(&path)?.record else {

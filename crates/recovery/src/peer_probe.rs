@@ -75,10 +75,8 @@ pub(super) async fn endpoints_with_quorum(
 /// Queries peers for their missing client URLs, which an etcd 3.5 database does not always have.
 pub(super) async fn discover_client_urls(peers: &mut [PeerAddresses]) {
     let mut requests = JoinSet::new();
-    let unknown = peers
-        .iter()
-        .enumerate()
-        .filter(|(_, peer)| peer.client_urls.is_empty());
+    let indexed = peers.iter().enumerate();
+    let unknown = indexed.filter(|(_, peer)| peer.client_urls.is_empty());
     for (index, peer) in unknown {
         for url in peer.peer_urls.clone() {
             requests.spawn(async move { (index, fetch_peer_client_urls(&url).await) });
@@ -132,11 +130,11 @@ pub(super) async fn probe_peer(
             }
             Err(state) => state,
         };
-        state = more_certain(state, found);
+        state = state.min(found);
     }
     if !matches!(state, PeerState::Quorum | PeerState::Answers) {
         for url in &peer.peer_urls {
-            state = more_certain(state, probe_tcp(url).await);
+            state = state.min(probe_tcp(url).await);
         }
     }
     let facts = ProbedPeer {
@@ -145,16 +143,6 @@ pub(super) async fn probe_peer(
         state,
     };
     (facts, endpoint)
-}
-
-fn more_certain(one: PeerState, other: PeerState) -> PeerState {
-    let rank = |state| match state {
-        PeerState::Quorum => 3,
-        PeerState::Answers => 2,
-        PeerState::Stopped => 1,
-        PeerState::Unreachable => 0,
-    };
-    if rank(other) > rank(one) { other } else { one }
 }
 
 /// Returns the member's cluster ID and whether it reports quorum, which may require authentication.

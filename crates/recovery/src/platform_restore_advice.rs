@@ -7,9 +7,7 @@
 use super::new_machine_instructions;
 use super::peer_probe::{PeerEndpoint, endpoints_with_quorum, peer_urls_by_name};
 use crate::error::{PlatformRestoreAdvice, Result};
-use crate::instructions::cluster_restore;
-use crate::instructions::{kops, openshift, rancher};
-use crate::local_backups::best_backup;
+use crate::instructions::{cluster_restore, kops, openshift, rancher};
 use disk::regular_file::read_small;
 use etcd_client::{ConnectionConfig, MemberClient};
 use host::host_root::HostRoot;
@@ -18,8 +16,8 @@ use platform::rancher::{RancherServerConfig, bootstrap_key, read_server};
 use platform::{LocatedEtcd, Platform};
 use repository::directory::{DEFAULT_ROOT, RepositoryEntry};
 use restore::{
-    RecoveryTarget, RestoreSource, StoppedMemberState, cluster_uid, is_locked, read_stored_value,
-    resolve_snapshot,
+    RecoveryTarget, RestoreSource, StoppedMemberState, cluster_uid, find_latest_backup, is_locked,
+    read_stored_value, resolve_snapshot,
 };
 use std::path::{Path, PathBuf};
 use text::manual_steps::{ManualStep, format_numbered};
@@ -41,13 +39,12 @@ pub(super) fn is_openshift() -> bool {
 
 /// Detects the platform from what is installed, for a node that has no trace of etcd left.
 pub(super) fn platform_without_etcd() -> Option<Platform> {
-    let root = HostRoot(Path::new("/"));
     if is_openshift() {
         return Some(Platform::OpenShift);
     }
     let config = [Platform::Rke2, Platform::K3s];
     config.into_iter().find(|platform| {
-        read_server(&root, *platform)
+        read_server(&HostRoot(Path::new("/")), *platform)
             .is_ok_and(|server| server.is_some_and(|config| config.is_installed))
     })
 }
@@ -67,10 +64,8 @@ pub(super) async fn platform_restore_advice(
             return Ok(PlatformRestoreAdvice { text, has_quorum });
         }
     }
-    Ok(PlatformRestoreAdvice {
-        text: instructions(etcd, backups, (requested, target), has_quorum)?,
-        has_quorum,
-    })
+    let text = instructions(etcd, backups, (requested, target), has_quorum)?;
+    Ok(PlatformRestoreAdvice { text, has_quorum })
 }
 
 /// Returns the members in the newest backup that have quorum without this node.
@@ -126,7 +121,6 @@ fn instructions(
     has_quorum: bool,
 ) -> Result<String> {
     let requested = requested.filter(|requested| *requested != "latest");
-    let root = HostRoot(Path::new("/"));
     let name = etcd.platform.name();
     let mut lines = Vec::new();
     if has_quorum {
@@ -184,7 +178,7 @@ fn instructions(
         lines.push(best.describe(backups));
         return Ok(lines.join("\n"));
     }
-    let server = read_server(&root, etcd.platform)?;
+    let server = read_server(&HostRoot(Path::new("/")), etcd.platform)?;
     let mut use_disk = false;
     match requested {
         _ if target.is_some() => {}
@@ -262,7 +256,8 @@ fn instructions(
 
 fn best_backup_of_cluster(etcd: &LocatedEtcd, backups: &Path) -> Option<RepositoryEntry> {
     let is_same_cluster = |backup: &Path| matches_etcd_ca(etcd, backup);
-    best_backup(backups, is_same_cluster, cluster_uid)
+    let latest = find_latest_backup(backups, is_same_cluster, cluster_uid);
+    Some(latest.ok()??.entry)
 }
 
 /// Returns false only if the backup's archive has a different etcd CA than this node.
@@ -431,28 +426,22 @@ fn describe_token(server: &RancherServerConfig, best: &BackupToRestore) -> Strin
     }
 }
 
+fn read_text(path: &Path) -> Option<String> {
+    let text = read_small(path, MAX_TEXT_BYTES).ok()?;
+    Some(String::from_utf8_lossy(&text).into_owned())
+}
+
 fn openshift_scripts() -> openshift::OpenShiftScriptCapabilities {
-    let read = |name: &str| {
-        let path = Path::new(openshift::SCRIPTS_DIR).join(name);
-        let text = read_small(&path, MAX_TEXT_BYTES).ok()?;
-        Some(String::from_utf8_lossy(&text).into_owned())
-    };
+    let read = |name: &str| read_text(&Path::new(openshift::SCRIPTS_DIR).join(name));
     let restore = read("cluster-restore.sh").unwrap_or_default();
-    openshift::OpenShiftScriptCapabilities::from_contents(
-        &restore,
-        read("quorum-restore.sh").as_deref(),
-    )
+    let quorum_restore = read("quorum-restore.sh");
+    openshift::OpenShiftScriptCapabilities::from_contents(&restore, quorum_restore.as_deref())
 }
 
 fn kops_steps(best: &BackupToRestore) -> Vec<ManualStep> {
-    let manifests = std::fs::read_dir(MANIFESTS_DIR)
-        .into_iter()
-        .flatten()
-        .flatten();
-    let texts = manifests.filter_map(|file| read_small(&file.path(), MAX_TEXT_BYTES).ok());
-    let texts: Vec<_> = texts
-        .map(|text| String::from_utf8_lossy(&text).into_owned())
-        .collect();
+    let manifests = std::fs::read_dir(MANIFESTS_DIR).into_iter().flatten();
+    let texts = manifests.filter_map(|file| read_text(&file.ok()?.path()));
+    let texts: Vec<_> = texts.collect();
     let mut steps = kops::restore(&kops::backup_stores(&texts));
     if best.revision.is_some() {
         steps.push(kops::scratch_restore_step(&best.path.display().to_string()));

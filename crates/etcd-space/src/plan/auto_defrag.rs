@@ -8,11 +8,9 @@ use super::preconditions::{ReclaimRefusal, cluster_refusals, predates_patches};
 use super::space_usage::{ClusterSpaceUsage, MemberDbStatus, has_reclaimable_space};
 use super::steps::{DefragPauseEstimate, ReclaimProgress, next_leader};
 use jiff::Timestamp;
-use policy::quota::usage::is_nearly_full;
+use policy::quota::usage::{DEFAULT_QUOTA_BYTES, is_nearly_full};
 use text::escape::size;
 
-/// etcd's default quota.
-const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// Controllers exit if their API server is unresponsive for longer, and with kubeadm each API
 /// server talks only to its local member.
 const MAX_PAUSE_S: u64 = 10;

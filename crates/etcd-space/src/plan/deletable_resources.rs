@@ -113,12 +113,9 @@ const NEVER_DELETE: [&str; 9] = [
 /// (`policyreports.wgpolicyk8s.io`) or the usage table's (`wgpolicyk8s.io/policyreports`).
 pub fn check_deletable(kind: &str) -> Result<DeletableResource, BulkDeleteRefusal> {
     let kind = kind.trim().to_lowercase();
-    let (group, plural) = match kind.split_once('/') {
-        Some((group, plural)) => (group, plural),
-        None => match kind.split_once('.') {
-            Some((plural, group)) => (group, plural),
-            None => ("", kind.as_str()),
-        },
+    let (group, plural) = match (kind.split_once('/'), kind.split_once('.')) {
+        (Some((group, plural)), _) | (None, Some((plural, group))) => (group, plural),
+        (None, None) => ("", kind.as_str()),
     };
     // Events are served under two API groups.
     let group = match (group, plural) {
@@ -134,10 +131,7 @@ pub fn check_deletable(kind: &str) -> Result<DeletableResource, BulkDeleteRefusa
             is_worth_restoring: !known.name.is_empty(),
         })
     });
-    let name = match group {
-        "" => plural.to_string(),
-        group => format!("{plural}.{group}"),
-    };
+    let name = kubectl_name(group, plural);
     found.ok_or_else(|| {
         let is_in = |all: &[&str]| all.contains(&name.as_str());
         match (is_in(&NEEDS_WRITE_TO_DELETE), is_in(&NEVER_DELETE)) {
@@ -152,10 +146,14 @@ impl DeletableResource {
     /// Returns the resource name in kubectl's form.
     #[must_use]
     pub fn kind(&self) -> String {
-        match self.group {
-            "" => self.plural.into(),
-            group => format!("{}.{group}", self.plural),
-        }
+        kubectl_name(self.group, self.plural)
+    }
+}
+
+fn kubectl_name(group: &str, plural: &str) -> String {
+    match group {
+        "" => plural.into(),
+        group => format!("{plural}.{group}"),
     }
 }
 

@@ -19,4 +19,5 @@ pub use space_usage::{
     ClusterSpaceUsage, EtcdAlarm, InspectedMember, LiveDataSize, MemberAvailability,
     MemberDbStatus, MemberUnavailableReason, has_reclaimable_space,
 };
+pub(crate) use steps::defragments;
 pub use steps::{DefragPauseEstimate, ReclaimProgress, ReclaimStep, remaining_steps};

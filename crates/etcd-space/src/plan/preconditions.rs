@@ -4,7 +4,9 @@
 use super::space_usage::{
     ClusterSpaceUsage, MemberAvailability, MemberDbStatus, MemberUnavailableReason,
 };
-use super::steps::{DefragPauseEstimate, ReclaimProgress, ReclaimStep, remaining_steps};
+use super::steps::{
+    DefragPauseEstimate, ReclaimProgress, ReclaimStep, defragments, remaining_steps,
+};
 use platform::Platform;
 use policy::quota::usage::is_full;
 use text::escape::size;
@@ -218,13 +220,10 @@ pub fn refusals(
     let mut refusals = cluster_refusals(cluster, done);
     let steps = remaining_steps(cluster, done);
     if steps.is_empty() {
-        let alarms = cluster
-            .alarms
-            .iter()
-            .filter(|alarm| alarm.kind == "NOSPACE");
-        refusals.extend(alarms.map(|alarm| ReclaimRefusal::AlarmElsewhere {
-            member: cluster.member_name(alarm.member_id),
-        }));
+        for alarm in cluster.no_space_alarms() {
+            let member = cluster.member_name(alarm.member_id);
+            refusals.push(ReclaimRefusal::AlarmElsewhere { member });
+        }
     }
     // The size after defragmentation may be unknown until there is a current backup.
     if done.is_backed_up || cluster.live.is_some_and(|live| live.is_current) {
@@ -253,13 +252,12 @@ pub(super) fn cluster_refusals(
     if cluster.revision.is_none() {
         refusals.push(ReclaimRefusal::NoQuorum);
     }
-    let corrupt = cluster
-        .alarms
-        .iter()
-        .filter(|alarm| alarm.kind != "NOSPACE");
-    refusals.extend(corrupt.map(|alarm| ReclaimRefusal::Corrupt {
-        member: cluster.member_name(alarm.member_id),
-    }));
+    for alarm in &cluster.alarms {
+        if alarm.kind != "NOSPACE" {
+            let member = cluster.member_name(alarm.member_id);
+            refusals.push(ReclaimRefusal::Corrupt { member });
+        }
+    }
     // Alarms are unknown without a quorum.
     let may_be_full = cluster.is_out_of_space() || cluster.revision.is_none();
     for member in &cluster.members {
@@ -329,9 +327,7 @@ fn defrag_refusal(
     id: u64,
     limits: DefragSafetyLimits,
 ) -> Option<ReclaimRefusal> {
-    let (_, status) = cluster
-        .responding_members()
-        .find(|(member, _)| member.id == id)?;
+    let status = cluster.member_status(id)?;
     let member = cluster.member_name(id);
     if let (Some(live), Some(quota_bytes)) = (cluster.live, status.quota_bytes)
         && live.is_current
@@ -399,14 +395,10 @@ pub(super) fn predates_patches(version: &str, [of_3_4, of_3_5, of_3_6]: [u32; 3]
 /// Returns the caveats for `steps`, each without a final period.
 #[must_use]
 pub fn caveats(cluster: &ClusterSpaceUsage, steps: &[ReclaimStep]) -> Vec<String> {
-    let is_defragmented = |member| {
-        let mut steps = steps.iter();
-        steps.any(|step| matches!(step, ReclaimStep::Defragment { id, .. } if *id == member))
-    };
     let mut unmonitored = Vec::new();
     let mut assumed = Vec::new();
     for (member, status) in cluster.responding_members() {
-        if status.is_unmonitored && is_defragmented(member.id) {
+        if status.is_unmonitored && defragments(steps, member.id) {
             unmonitored.push(cluster.member_name(member.id));
         }
         if status.is_quota_assumed {

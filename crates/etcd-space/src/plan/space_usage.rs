@@ -130,7 +130,11 @@ mod hexadecimal {
 impl ClusterSpaceUsage {
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
-        self.alarms.iter().any(|alarm| alarm.kind == "NOSPACE")
+        self.no_space_alarms().next().is_some()
+    }
+
+    pub(super) fn no_space_alarms(&self) -> impl Iterator<Item = &EtcdAlarm> {
+        self.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE")
     }
 
     pub fn responding_members(&self) -> impl Iterator<Item = (&InspectedMember, &MemberDbStatus)> {
@@ -140,6 +144,11 @@ impl ClusterSpaceUsage {
                 MemberAvailability::Serves(status) => Some((member, status)),
                 MemberAvailability::Away { .. } => None,
             })
+    }
+
+    pub(crate) fn member_status(&self, id: u64) -> Option<&MemberDbStatus> {
+        let mut responding = self.responding_members();
+        responding.find_map(|(member, status)| (member.id == id).then_some(status))
     }
 
     /// Returns the members that are reachable only from their own nodes.
@@ -152,9 +161,8 @@ impl ClusterSpaceUsage {
     /// Returns the members whose NOSPACE alarm can be cleared from this node. An unreachable
     /// member's alarm remains until space has been freed on its own node.
     pub fn clearable_alarms(&self) -> impl Iterator<Item = u64> {
-        let full = self.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
-        full.map(|alarm| alarm.member_id)
-            .filter(|id| self.loopback_only().all(|member| member.id != *id))
+        let full = self.no_space_alarms().map(|alarm| alarm.member_id);
+        full.filter(|id| self.loopback_only().all(|member| member.id != *id))
     }
 
     #[must_use]
@@ -221,18 +229,12 @@ impl ClusterSpaceUsage {
     #[must_use]
     pub fn member_name(&self, id: u64) -> String {
         let member = self.members.iter().find(|member| member.id == id);
-        let name = member
-            .map(InspectedMember::name)
-            .filter(|name| !name.is_empty());
-        name.map_or_else(|| format!("{id:x}"), str::to_string)
+        let named = member.filter(|member| !member.name.is_empty());
+        named.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
     }
 }
 
 impl InspectedMember {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
     pub(super) fn is_loopback_only(&self) -> bool {
         matches!(self.state, MemberAvailability::Away { absence, .. } if absence == MemberUnavailableReason::LoopbackOnly)
     }

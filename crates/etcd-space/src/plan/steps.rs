@@ -121,6 +121,11 @@ pub fn remaining_steps(cluster: &ClusterSpaceUsage, done: &ReclaimProgress) -> V
     steps
 }
 
+pub(crate) fn defragments(steps: &[ReclaimStep], member_id: u64) -> bool {
+    let mut steps = steps.iter();
+    steps.any(|step| matches!(step, ReclaimStep::Defragment { id, .. } if *id == member_id))
+}
+
 /// Returns a voting member that can take over from `leader`.
 pub(super) fn next_leader(cluster: &ClusterSpaceUsage, leader: u64) -> Option<&InspectedMember> {
     let voters = cluster

@@ -83,6 +83,8 @@ pub fn describe_usage(bytes: u64, space: Option<&QuotaUsage>) -> String {
     )
 }
 
+/// etcd's default quota (etcd-io/etcd: `DefaultQuotaBytes` in `server/storage/quota.go`).
+pub const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// At this share of the quota, the next writes would raise the NOSPACE alarm again.
 const FULL_PERCENT: u64 = 90;
 /// From this share of its quota, a database is nearly full: backups warn about it, `space` offers

@@ -199,12 +199,8 @@ pub fn last_of_previous_incarnations(candidates: &[BackupCandidate]) -> Vec<Stri
 /// Returns whether an incarnation ended more than 13 months ago. The start of the next one also
 /// counts as its end, in case the clock was wrong at its last backup.
 fn is_incarnation_expired(last: &BackupCandidate, candidates: &[BackupCandidate]) -> bool {
-    let later = candidates
-        .iter()
-        .filter(|backup| backup.order() > last.order());
-    let mut later: Vec<_> = later
-        .filter(|backup| backup.incarnation != last.incarnation)
-        .collect();
+    let mut later: Vec<_> = candidates.iter().collect();
+    later.retain(|backup| backup.order() > last.order() && backup.incarnation != last.incarnation);
     later.sort_by_key(|backup| Reverse(backup.order()));
     let next = later.last().map(|next| match &next.recorded_incarnation {
         Some(incarnation) => incarnation.since,
@@ -280,7 +276,7 @@ pub fn select_removals(
     }
     let mut last = last_per_incarnation(candidates);
     last.extend(spare_backups(candidates, &last));
-    let mut removed: Vec<(&BackupCandidate, BackupRemoval)> = Vec::new();
+    let mut removed = Vec::new();
     for mut newest_first in origins.into_values() {
         newest_first.sort_by_key(|backup| Reverse(backup.order()));
         let mut kept: Vec<&str> = Vec::new();
@@ -315,10 +311,10 @@ pub fn select_removals(
                 }
                 RetentionLimit::None => continue,
             };
-            removed.push((candidate, removal(candidate, reason)));
+            removed.push((candidate.order(), removal(candidate, reason)));
         }
     }
-    removed.sort_by(|(backup, _), (other, _)| backup.order().cmp(&other.order()));
+    removed.sort_by_key(|(order, _)| *order);
     removed.into_iter().map(|(_, removal)| removal).collect()
 }
 
@@ -400,16 +396,12 @@ pub fn removals_for_space(
         )
     });
     let current = newest_verified(candidates).map(|backup| backup.incarnation);
-    let lost = last
-        .iter()
-        .filter(|backup| Some(backup.incarnation) != current);
-    let lost: Vec<_> = lost.copied().collect();
+    let mut lost = last.clone();
+    lost.retain(|backup| Some(backup.incarnation) != current);
     let mut max_bytes = 0;
     for protected in protected_sets(candidates, &last) {
-        let removable = removable
-            .iter()
-            .filter(|backup| !protected.contains(backup));
-        let removable: Vec<_> = removable.copied().collect();
+        let mut removable = removable.clone();
+        removable.retain(|backup| !protected.contains(backup));
         match take_until_freed(&removable, shortage_bytes, &freed_by, &lost) {
             Ok(removals) => return Ok(removals),
             Err(freed_bytes) => max_bytes = freed_bytes,

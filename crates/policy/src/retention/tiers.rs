@@ -207,14 +207,10 @@ pub fn apply_tiers(
             && is_older_than_tiers(backup, candidates, rules.tiers)
     };
     let expired = within.into_iter().filter(is_expired);
-    let oldest = expired.min_by_key(|candidate| candidate.order());
-    let oldest = oldest.map(|oldest| {
-        removal(
-            oldest,
-            "older than the hourly and daily retention period".into(),
-        )
-    });
-    decision.removals.extend(oldest);
+    if let Some(oldest) = expired.min_by_key(|candidate| candidate.order()) {
+        let reason = "older than the hourly and daily retention period";
+        decision.removals.push(removal(oldest, reason.into()));
+    }
     decision
 }
 
@@ -240,11 +236,7 @@ fn tier_members<'c>(
     tiers: RetentionTierCounts,
 ) -> BTreeSet<&'c str> {
     let is_own = |candidate: &&BackupCandidate| {
-        !candidate.held
-            && match &candidate.history_of {
-                Some(of) => of == origin,
-                None => candidate.origin == origin,
-            }
+        !candidate.held && candidate.history_of.as_ref().unwrap_or(&candidate.origin) == origin
     };
     let own = || candidates.iter().filter(is_own);
     let intact = own().filter(|candidate| candidate.verified);

@@ -54,11 +54,9 @@ pub fn removals_for_copy(
     }
     // Copies share no space with each other.
     let freed_by = |names: &[&str]| {
-        let removed = copies.iter();
-        removed
-            .filter(|copy| names.contains(&copy.name.as_str()))
-            .map(|copy| copy.disk_bytes)
-            .sum()
+        let is_removed = |copy: &&BackupCandidate| names.contains(&copy.name.as_str());
+        let removed = copies.iter().filter(is_removed);
+        removed.map(|copy| copy.disk_bytes).sum()
     };
     removals_for_space(copies, shortage_bytes, freed_by).unwrap_or_default()
 }

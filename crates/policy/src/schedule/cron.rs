@@ -170,15 +170,9 @@ impl Schedule {
         const FIVE_YEARS_S: i64 = 5 * 366 * 24 * 3600;
         loop {
             let from = Timestamp::from_second(at.as_second().checked_sub(back_s)?).ok()?;
-            let mut due = self.next_after(from, zone).filter(|due| *due <= at);
-            if due.is_some() {
-                while let Some(later) = due
-                    .and_then(|due| self.next_after(due, zone))
-                    .filter(|later| *later <= at)
-                {
-                    due = Some(later);
-                }
-                return due;
+            let next = |after: &Timestamp| self.next_after(*after, zone).filter(|due| *due <= at);
+            if let Some(due) = std::iter::successors(next(&from), next).last() {
+                return Some(due);
             }
             if back_s > FIVE_YEARS_S {
                 return None;
@@ -322,13 +316,9 @@ fn parse_range(part: &str, bounds: &FieldBounds) -> Result<u64, InvalidField> {
 
 fn number_or_name(text: &str, bounds: &FieldBounds) -> Result<u32, InvalidField> {
     let lower = text.to_ascii_lowercase();
-    match (bounds.min..)
-        .zip(bounds.names)
-        .find(|(_, name)| **name == lower)
-    {
-        Some((number, _)) => Ok(number),
-        None => number(text),
-    }
+    let mut named = (bounds.min..).zip(bounds.names);
+    let found = named.find(|(_, name)| **name == lower);
+    found.map_or_else(|| number(text), |(number, _)| Ok(number))
 }
 
 fn number(text: &str) -> Result<u32, InvalidField> {
@@ -383,10 +373,8 @@ impl ZonedSecond<'_> {
     }
 
     fn civil(&self) -> Option<DateTime> {
-        let offset = self
-            .zone
-            .to_offset(Timestamp::from_second(self.second).ok()?);
-        Some(offset.to_datetime(Timestamp::from_second(self.second).ok()?))
+        let at = Timestamp::from_second(self.second).ok()?;
+        Some(self.zone.to_offset(at).to_datetime(at))
     }
 
     /// Sets the time as Go's `time.Date` does: reads `civil` as UTC, subtracts the zone's offset
@@ -423,16 +411,12 @@ impl CronFields {
                 step()?;
                 if !started {
                     started = true;
-                    now = midnight(now.date().first_of_month());
-                    at.set(now)?;
+                    at.set(now.first_of_month().start_of_day())?;
                     now = at.civil()?;
                 }
                 // As Go adds a month: April 31 is May 1. This happens if the clock changes at
                 // midnight of the first day.
-                let first =
-                    now.date()
-                        .first_of_month()
-                        .at(now.hour(), now.minute(), now.second(), 0);
+                let first = now.first_of_month();
                 let days_in = Span::new().days(now.day() - 1);
                 let next = first.checked_add(Span::new().months(1)).ok()?;
                 at.set(next.checked_add(days_in).ok()?)?;
@@ -445,7 +429,7 @@ impl CronFields {
                 step()?;
                 if !started {
                     started = true;
-                    at.set(midnight(now.date()))?;
+                    at.set(now.start_of_day())?;
                     now = at.civil()?;
                 }
                 at.set(now.checked_add(Span::new().days(1)).ok()?)?;
@@ -511,10 +495,6 @@ impl CronFields {
 
 fn has_bit(bits: u64, number: i8) -> bool {
     u32::try_from(number).is_ok_and(|number| bits & 1 << number != 0)
-}
-
-fn midnight(date: Date) -> DateTime {
-    date.at(0, 0, 0, 0)
 }
 
 #[cfg(test)]

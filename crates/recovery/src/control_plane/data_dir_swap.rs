@@ -19,7 +19,7 @@ const LEGACY_ABANDONED_PREFIX: &str = "abandoned";
 pub(crate) struct MemberDirs {
     data_dir: PathBuf,
     wal_dir: Option<PathBuf>,
-    work_dir_name: String,
+    work_dir: PathBuf,
     /// The working directory for the WAL, if the WAL is outside the data directory.
     log_work_dir: Option<PathBuf>,
 }
@@ -35,13 +35,13 @@ impl MemberDirs {
         MemberDirs {
             data_dir: data_dir.into(),
             wal_dir: wal_dir.map(Path::to_path_buf),
-            work_dir_name: work_dir_name.into(),
+            work_dir: data_dir.join(work_dir_name),
             log_work_dir: wal_dir.map(|wal_dir| wal_work_dir(wal_dir, work_dir_name)),
         }
     }
 
     pub(crate) fn old_data_dir(&self) -> PathBuf {
-        self.data_dir.join(&self.work_dir_name).join("old")
+        self.work_dir.join("old")
     }
 
     /// Returns where the old member's WAL is moved to, if it has a separate directory.
@@ -50,7 +50,7 @@ impl MemberDirs {
     }
 
     pub(crate) fn new_data_dir(&self) -> PathBuf {
-        self.data_dir.join(&self.work_dir_name).join("new")
+        self.work_dir.join("new")
     }
 
     /// Returns where the new member's WAL is built, if it has a separate directory.
@@ -60,12 +60,12 @@ impl MemberDirs {
 
     /// Returns the scratch directory for replaying the old member's WAL.
     pub(crate) fn replay_dir(&self) -> PathBuf {
-        self.data_dir.join(&self.work_dir_name).join("replay")
+        self.work_dir.join("replay")
     }
 
     /// Returns the path of the saved copy of the node's etcd binary.
     pub(crate) fn saved_etcd_binary(&self) -> PathBuf {
-        self.data_dir.join(&self.work_dir_name).join("etcd")
+        self.work_dir.join("etcd")
     }
 
     pub(crate) fn is_old_moved_aside(&self) -> bool {
@@ -93,14 +93,9 @@ impl MemberDirs {
 
     /// Gives the new member the owner (etcd's user) and `SELinux` label of the data directory.
     pub(crate) fn apply_owner_and_label(&self) -> Result<(), ControlPlaneError> {
-        let pairs = [
-            (Some(self.data_dir.clone()), Some(self.new_data_dir())),
-            (self.wal_dir.clone(), self.new_wal_dir()),
-        ];
-        for (template, dir) in pairs {
-            let (Some(template), Some(dir)) = (template, dir) else {
-                continue;
-            };
+        let data_dirs = (self.data_dir.clone(), self.new_data_dir());
+        let wal_dirs = self.wal_dir.clone().zip(self.new_wal_dir());
+        for (template, dir) in std::iter::once(data_dirs).chain(wal_dirs) {
             // A missing directory is created later, owned by root.
             let Ok(owner) = std::fs::metadata(&template) else {
                 continue;
@@ -120,10 +115,7 @@ impl MemberDirs {
     pub(crate) fn move_aside(&self) -> Result<(), ControlPlaneError> {
         let (member, aside) = (self.data_dir.join(MEMBER), self.old_data_dir().join(MEMBER));
         if exists(&member) && exists(&aside) {
-            return Err(ControlPlaneError::DestinationExists {
-                from: member,
-                to: aside,
-            });
+            return Err(ControlPlaneError::destination_exists(&member, &aside));
         }
         if let (Some(wal_dir), Some(old)) = (&self.wal_dir, self.old_wal_dir()) {
             self.move_wal(wal_dir, &old)?;
@@ -140,12 +132,7 @@ impl MemberDirs {
         let new = self.new_data_dir().join(MEMBER);
         let member = self.data_dir.join(MEMBER);
         match (exists(&new), exists(&member)) {
-            (true, true) => {
-                return Err(ControlPlaneError::DestinationExists {
-                    from: new,
-                    to: member,
-                });
-            }
+            (true, true) => return Err(ControlPlaneError::destination_exists(&new, &member)),
             (false, true) if has_restore_metadata(&member) => {}
             (false, _) => return Err(ControlPlaneError::Missing { path: new }),
             (true, false) => rename(&new, &member)?,
@@ -164,16 +151,15 @@ impl MemberDirs {
         if !exists(&member) {
             return Ok(None);
         }
-        let work_dir = self.data_dir.join(&self.work_dir_name);
         let (mut name, mut number) = (String::from(ABANDONED_PREFIX), 1);
-        while exists(&work_dir.join(&name).join(MEMBER)) {
+        while exists(&self.work_dir.join(&name).join(MEMBER)) {
             number += 1;
             name = format!("{ABANDONED_PREFIX}-{number}");
         }
         if let (Some(wal_dir), Some(log_work_dir)) = (&self.wal_dir, &self.log_work_dir) {
             self.move_wal(wal_dir, &log_work_dir.join(&name))?;
         }
-        let destination = work_dir.join(name);
+        let destination = self.work_dir.join(name);
         create_dir(&destination)?;
         rename(&member, &destination.join(MEMBER))?;
         Ok(Some(destination))
@@ -210,12 +196,8 @@ impl MemberDirs {
         if exists(&old) {
             rename(&old, &member)?;
         }
-        let work_dir = self.data_dir.join(&self.work_dir_name);
-        for work_dir in [Some(work_dir), self.log_work_dir.clone()]
-            .into_iter()
-            .flatten()
-        {
-            remove_all_but_abandoned(&work_dir)?;
+        for work_dir in std::iter::once(&self.work_dir).chain(&self.log_work_dir) {
+            remove_all_but_abandoned(work_dir)?;
         }
         Ok(())
     }
@@ -230,13 +212,9 @@ impl MemberDirs {
         for entry in entries {
             let entry = entry.map_err(ControlPlaneError::io("list", from))?;
             let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
-            if is_file
-                && !entry
-                    .file_name()
-                    .to_string_lossy()
-                    .starts_with(WORK_DIR_PREFIX)
-            {
-                names.push(entry.file_name());
+            let name = entry.file_name();
+            if is_file && !name.to_string_lossy().starts_with(WORK_DIR_PREFIX) {
+                names.push(name);
             }
         }
         names.sort();
@@ -264,7 +242,7 @@ fn has_restore_metadata(member: &Path) -> bool {
     exists(&member.join(RESTORE_METADATA_FILE))
 }
 
-fn exists(path: &Path) -> bool {
+pub(super) fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
@@ -307,10 +285,7 @@ fn create_dir(path: &Path) -> Result<(), ControlPlaneError> {
 
 fn rename(from: &Path, to: &Path) -> Result<(), ControlPlaneError> {
     if exists(to) {
-        return Err(ControlPlaneError::DestinationExists {
-            from: from.into(),
-            to: to.into(),
-        });
+        return Err(ControlPlaneError::destination_exists(from, to));
     }
     durable_file::move_to(from, to).map_err(ControlPlaneError::io("move", from))
 }

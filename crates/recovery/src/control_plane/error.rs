@@ -40,10 +40,12 @@ pub enum ControlPlaneError {
 }
 
 impl ControlPlaneError {
-    pub(super) fn io(
-        action: &'static str,
-        path: &Path,
-    ) -> impl FnOnce(io::Error) -> ControlPlaneError {
+    pub(super) fn destination_exists(from: &Path, to: &Path) -> Self {
+        let (from, to) = (from.into(), to.into());
+        Self::DestinationExists { from, to }
+    }
+
+    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
         move |source| Self::Io {
             action,

@@ -7,7 +7,7 @@ use disk::regular_file::read_small;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use std::fs::File;
-use std::io;
+use std::io::{self, ErrorKind::NotFound};
 use std::path::{Path, PathBuf};
 
 /// The directory for the journal and stopped manifests, relative to the root. It is on the
@@ -44,15 +44,10 @@ impl JournalFile {
     }
 
     pub fn read(&self) -> Result<Option<Journal>, ControlPlaneError> {
-        let path = self.dir.join(JOURNAL_FILE_NAME);
-        let json = match read_small(&path, MAX_BYTES) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            json => json.map_err(ControlPlaneError::io("read", &path))?,
-        };
-        let journal = Journal::from_json(&json);
-        journal
-            .map(Some)
-            .map_err(|problem| ControlPlaneError::Journal { path, problem })
+        match read_journal(self.dir.join(JOURNAL_FILE_NAME)) {
+            Err(ControlPlaneError::Io { source, .. }) if source.kind() == NotFound => Ok(None),
+            journal => journal.map(Some),
+        }
     }
 
     /// Returns the journals of finished operations, skipping unreadable ones.
@@ -64,10 +59,7 @@ impl JournalFile {
             let name = name.to_string_lossy();
             name.starts_with(WORK_DIR_PREFIX) && name.ends_with(".json")
         });
-        let journals = names.filter_map(|entry| {
-            let json = read_small(&entry.path(), MAX_BYTES).ok()?;
-            Journal::from_json(&json).ok()
-        });
+        let journals = names.filter_map(|entry| read_journal(entry.path()).ok());
         journals.collect()
     }
 
@@ -115,9 +107,7 @@ impl JournalFile {
 
     /// Reads an archived journal by the name of its operation's directory.
     pub fn read_archived(&self, work_dir: &str) -> Result<Journal, ControlPlaneError> {
-        let path = self.dir.join(format!("{work_dir}.json"));
-        let json = read_small(&path, MAX_BYTES).map_err(ControlPlaneError::io("read", &path))?;
-        Journal::from_json(&json).map_err(|problem| ControlPlaneError::Journal { path, problem })
+        read_journal(self.dir.join(format!("{work_dir}.json")))
     }
 
     /// Finishes the operation by archiving its journal, and returns the new path.
@@ -129,4 +119,9 @@ impl JournalFile {
             .map_err(ControlPlaneError::io("rename", &path))?;
         Ok(archived)
     }
+}
+
+fn read_journal(path: PathBuf) -> Result<Journal, ControlPlaneError> {
+    let json = read_small(&path, MAX_BYTES).map_err(ControlPlaneError::io("read", &path))?;
+    Journal::from_json(&json).map_err(|problem| ControlPlaneError::Journal { path, problem })
 }

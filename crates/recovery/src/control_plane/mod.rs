@@ -5,9 +5,9 @@ mod data_dir_swap;
 mod error;
 mod journal_file;
 pub(crate) mod processes;
-mod systemd_units;
+pub(crate) mod systemd_units;
 
-pub(crate) use component_manager::{ComponentManager, StaticPodManifests};
+pub(crate) use component_manager::ComponentManager;
 pub(crate) use data_dir_swap::MemberDirs;
 pub use error::ControlPlaneError;
 pub use journal_file::JournalFile;

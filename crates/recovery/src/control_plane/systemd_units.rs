@@ -50,18 +50,16 @@ pub(super) fn start(unit: &str) -> Result<(), ControlPlaneError> {
     systemctl(&["start", "--no-block", &service(unit)]).map(drop)
 }
 
-/// Restarts the kubelet, which does not affect running pods.
-pub(super) fn restart_kubelet() -> Result<(), ControlPlaneError> {
+/// Restarts the kubelet so that it forgets removed static pods. Running pods are not affected. A
+/// kubelet that has never reached an API server, as after a reboot without etcd, neither stops nor
+/// replaces them (kubernetes/kubernetes: `pkg/kubelet/kubelet.go`, `deletePod`).
+pub(crate) fn restart_kubelet() -> Result<(), ControlPlaneError> {
     systemctl(&["restart", "kubelet.service"]).map(drop)
 }
 
 /// Sends a signal to all processes of a service.
 pub(super) fn kill(unit: &str, signal: &str) -> Result<(), ControlPlaneError> {
     systemctl(&["kill", "--signal", signal, &service(unit)]).map(drop)
-}
-
-pub(super) fn can_start(unit: &str) -> bool {
-    !is_blocked(unit)
 }
 
 pub(super) fn main_pid(unit: &str) -> Result<Option<i32>, ControlPlaneError> {
@@ -75,7 +73,7 @@ fn drop_in(unit: &str) -> PathBuf {
         .join(DROP_IN)
 }
 
-fn is_blocked(unit: &str) -> bool {
+pub(super) fn is_blocked(unit: &str) -> bool {
     drop_in(unit).symlink_metadata().is_ok()
 }
 

@@ -2,12 +2,13 @@
 
 use super::quorum_loss::{NEWEST_FLAG, peer_names_in_state};
 use super::types::{CorruptAlarm, DiagnosedSituation, DiagnosisInputs, PeerState, RecoveryAdvice};
-use crate::instructions::cluster_restore;
+use crate::instructions::cluster_restore::{fence_command, join_command, restore_command};
 
 const UNKNOWN_MEMBER: &str = "0";
 
 pub(super) fn advise(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
     inputs.corrupt_alarms.first()?;
+    let advice = |text, next| RecoveryAdvice::new(DiagnosedSituation::Corrupt, text, next);
     let mut text = String::from(
         "etcd has quorum, but a CORRUPT alarm is active and all writes are rejected. Backups \
          taken while the alarm is active may be corrupt and can be restored only with \
@@ -39,12 +40,9 @@ pub(super) fn advise(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
         next.push(hashes.flag("--cluster").into());
         next.push(format!(
             "on each node whose hash differs from the majority: {}",
-            cluster_restore::fence_command()
+            fence_command()
         ));
-        next.push(format!(
-            "then, on the same node: {}",
-            cluster_restore::join_command()
-        ));
+        next.push(format!("then, on the same node: {}", join_command()));
     }
     text += " etcd does not clear CORRUPT alarms automatically, so run `etcdctl alarm disarm` when \
      you are done.";
@@ -81,19 +79,8 @@ fn how_to_replace(inputs: &DiagnosisInputs, alarms: &[&CorruptAlarm]) -> String 
 }
 
 fn restore_commands(others: &[&str]) -> Vec<String> {
-    let stand_down = cluster_restore::fence_command();
+    let stand_down = fence_command();
     let on_others = others.iter().map(|name| format!("on {name}: {stand_down}"));
-    let local = [
-        stand_down.clone(),
-        cluster_restore::restore_command(NEWEST_FLAG, others),
-    ];
+    let local = [stand_down.clone(), restore_command(NEWEST_FLAG, others)];
     on_others.chain(local).collect()
-}
-
-fn advice(text: String, next: Vec<String>) -> RecoveryAdvice {
-    RecoveryAdvice {
-        situation: DiagnosedSituation::Corrupt,
-        text,
-        next,
-    }
 }

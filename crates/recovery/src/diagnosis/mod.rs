@@ -16,8 +16,7 @@ pub use types::{
 };
 pub use unfinished_operation::stale_data_warning;
 
-use crate::instructions::cluster_restore;
-use crate::instructions::cluster_restore::COMMAND;
+use crate::instructions::cluster_restore::{COMMAND, fence_command, join_command};
 use quorum_loss::{
     NEWEST_FLAG, describe_quorum_loss, fence_and_restore_commands, peer_names_in_state,
 };
@@ -85,11 +84,7 @@ pub fn advise(inputs: &DiagnosisInputs) -> RecoveryAdvice {
          backup, so do it only if the damage is cluster-wide. To roll back, take a backup \
          of the current state and fence every node with --stand-down (this node last). Then \
          restore an older backup on this node.";
-        return RecoveryAdvice {
-            situation: DiagnosedSituation::Healthy,
-            text,
-            next: Vec::new(),
-        };
+        return RecoveryAdvice::new(DiagnosedSituation::Healthy, text, Vec::new());
     }
     if let LocalMemberState::Unknown { problem } = &inputs.member {
         return RecoveryAdvice {
@@ -113,7 +108,7 @@ pub fn advise(inputs: &DiagnosisInputs) -> RecoveryAdvice {
                  resync from the other members.",
                 with_quorum.join(", ")
             ),
-            next: vec![cluster_restore::join_command()],
+            next: vec![join_command()],
         };
     }
     let Some(best) = best_recovery_option(&inputs.options) else {
@@ -160,12 +155,9 @@ fn split_brain_advice(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
         next: vec![
             format!(
                 "on each node outside the cluster you are keeping: {}",
-                cluster_restore::fence_command()
+                fence_command()
             ),
-            format!(
-                "then, on the same nodes, one at a time: {}",
-                cluster_restore::join_command()
-            ),
+            format!("then, on the same nodes, one at a time: {}", join_command()),
         ],
     })
 }
@@ -180,7 +172,7 @@ fn data_loss_advice(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
     if revision >= backup.revision || inputs.serves_older_data {
         return None;
     }
-    let mut next = vec![cluster_restore::fence_command()];
+    let mut next = vec![fence_command()];
     match best_recovery_option(&inputs.options) {
         Some(_) => next.extend(fence_and_restore_commands(inputs, NEWEST_FLAG)),
         None => next.push(COMMAND.into()),

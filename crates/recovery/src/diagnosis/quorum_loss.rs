@@ -1,8 +1,9 @@
 //! Advises on a cluster that has lost quorum.
 
 use super::types::{DiagnosisInputs, LocalMemberState, PeerState, ProbedPeer};
-use crate::instructions::cluster_restore;
-use crate::instructions::cluster_restore::GONE_MEMBERS_PLACEHOLDER;
+use crate::instructions::cluster_restore::{
+    GONE_MEMBERS_PLACEHOLDER, fence_command, restore_command,
+};
 use restore::recovery_options::ranking::RecoveryOption;
 
 pub(super) const NEWEST_FLAG: &str = "--newest";
@@ -73,20 +74,11 @@ pub(super) fn fence_and_restore_commands(
     source: &'static str,
 ) -> Vec<String> {
     let mut next = Vec::new();
-    for peer in &inputs.peers {
-        match peer.state {
-            PeerState::Answers => next.push(format!(
-                "on {}: {}",
-                peer.name,
-                cluster_restore::fence_command()
-            )),
-            PeerState::Unreachable => {
-                next.push(format!(
-                    "on {}, if it still exists: {}",
-                    peer.name,
-                    cluster_restore::fence_command()
-                ));
-            }
+    let fence = fence_command();
+    for ProbedPeer { name, state, .. } in &inputs.peers {
+        match state {
+            PeerState::Answers => next.push(format!("on {name}: {fence}")),
+            PeerState::Unreachable => next.push(format!("on {name}, if it still exists: {fence}")),
             PeerState::Quorum | PeerState::Stopped => {}
         }
     }
@@ -98,6 +90,6 @@ pub(super) fn fence_and_restore_commands(
         // Use a placeholder, because only the user can know these names.
         vec![GONE_MEMBERS_PLACEHOLDER]
     };
-    next.push(cluster_restore::restore_command(source, &without));
+    next.push(restore_command(source, &without));
     next
 }

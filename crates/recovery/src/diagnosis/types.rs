@@ -120,7 +120,8 @@ pub struct ProbedPeer {
     pub state: PeerState,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+/// Ordered from the most to the least conclusive result of a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PeerState {
     /// The peer responds, and its cluster has quorum.
@@ -158,6 +159,16 @@ pub struct RecoveryAdvice {
     pub text: String,
     /// The commands to run next, on this node unless stated otherwise.
     pub next: Vec<String>,
+}
+
+impl RecoveryAdvice {
+    pub(super) fn new(situation: DiagnosedSituation, text: String, next: Vec<String>) -> Self {
+        RecoveryAdvice {
+            situation,
+            text,
+            next,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

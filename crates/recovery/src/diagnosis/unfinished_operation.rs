@@ -7,8 +7,7 @@ use super::types::{
     DataDirState, DiagnosedSituation, DiagnosisInputs, LocalMemberState, PeerState, ProbedPeer,
     RecoveryAdvice, UnfinishedOperation,
 };
-use crate::instructions::cluster_restore;
-use crate::instructions::cluster_restore::COMMAND;
+use crate::instructions::cluster_restore::{COMMAND, fence_command, join_command};
 use crate::journal::rollback_action::RollbackAction;
 use crate::journal::{OperationStep, RecoveryOperation};
 use restore::recovery_options::ranking::best_recovery_option;
@@ -70,11 +69,7 @@ pub(super) fn unfinished_advice(
             (text, next)
         }
     };
-    RecoveryAdvice {
-        situation: DiagnosedSituation::Unfinished,
-        text,
-        next,
-    }
+    RecoveryAdvice::new(DiagnosedSituation::Unfinished, text, next)
 }
 
 /// Returns the rollback command. To restart the old member, the user must confirm that no other
@@ -147,23 +142,15 @@ fn after_etcd_served(
     }
     text += " If you cannot proceed or the restored data is incorrect, fence this node with \
      --stand-down. You can then start another restore or rejoin the cluster.";
-    (
-        text,
-        vec![
-            ShellCommand::new(COMMAND).flag(flag).into(),
-            cluster_restore::fence_command(),
-        ],
-    )
+    let proceed = ShellCommand::new(COMMAND).flag(flag);
+    (text, vec![proceed.into(), fence_command()])
 }
 
 /// Returns whether the node was fenced while etcd was healthy, which suggests unwanted data.
 pub(super) fn is_newest_data_suspect(inputs: &DiagnosisInputs) -> bool {
     let had_alarm = matches!(inputs.disk, DataDirState::Readable { corrupt: true, .. });
-    !had_alarm
-        && inputs
-            .unfinished
-            .as_ref()
-            .is_some_and(|fence| fence.had_quorum)
+    let fence = inputs.unfinished.as_ref();
+    !had_alarm && fence.is_some_and(|fence| fence.had_quorum)
 }
 
 fn fenced_advice(inputs: &DiagnosisInputs, unfinished: &UnfinishedOperation) -> RecoveryAdvice {
@@ -207,11 +194,7 @@ fn fenced_advice(inputs: &DiagnosisInputs, unfinished: &UnfinishedOperation) -> 
             " The cluster has quorum (reported by {}), so this node can rejoin it.",
             with_quorum.join(", ")
         );
-        next.push(cluster_restore::join_command());
+        next.push(join_command());
     }
-    RecoveryAdvice {
-        situation: DiagnosedSituation::StoodDown,
-        text,
-        next,
-    }
+    RecoveryAdvice::new(DiagnosedSituation::StoodDown, text, next)
 }

@@ -7,9 +7,7 @@ use disk::regular_file::read_small;
 use etcd_client::MemberClient;
 use kubernetes_objects::{cluster_namespace_key, object_uid};
 use platform::Platform;
-use platform::control_plane::{
-    ComponentLauncher, ControlPlane, ControlPlaneComponent, MANIFESTS_DIR, image_tag,
-};
+use platform::control_plane::{ComponentLauncher, ControlPlaneComponent, MANIFESTS_DIR, image_tag};
 use platform::microshift::{VERSION_FILE, version_tag};
 use policy::metadata::RecordedClusterMember;
 use restore::{RestoreError, RestoreSource, StoppedMemberState, read_stored_value};
@@ -25,17 +23,15 @@ struct IdentityFilePaths {
 
 impl IdentityFilePaths {
     fn for_node(node: &LocalNode) -> Self {
-        let ControlPlane {
-            member, api_server, ..
-        } = &node.control_plane;
-        let api_server = api_server.as_ref();
+        let member = &node.control_plane.member;
+        let api_server = node.control_plane.api_server.as_ref();
         let certificate = member.certificate.as_ref();
         let certificate = certificate.or(member.peer_certificate.as_ref());
         IdentityFilePaths {
             ca: api_server.and_then(|server| server.ca_file.clone()),
             etcd_ca: certificate
                 .map(|certificate| certificate.ca_file.clone())
-                .or_else(|| node.discovered_etcd().cacert.clone()),
+                .or_else(|| node.located.cacert.clone()),
             service_account_key: api_server
                 .and_then(|server| server.service_account_key_file.clone()),
         }
@@ -44,7 +40,7 @@ impl IdentityFilePaths {
 
 /// Returns the version file of a single-process distribution.
 fn version_file(node: &LocalNode) -> Option<&'static str> {
-    (node.discovered_etcd().platform == Platform::MicroShift).then_some(VERSION_FILE)
+    (node.located.platform == Platform::MicroShift).then_some(VERSION_FILE)
 }
 
 fn namespace_key(node: &LocalNode) -> Option<String> {
@@ -66,9 +62,7 @@ pub(crate) async fn node_fingerprint(
             ClusterIdentityFile::Present,
         ),
     };
-    let api_server = node
-        .control_plane
-        .component(ControlPlaneComponent::KubeApiserver);
+    let api_server = node.api_server_component();
     let version = version_file(node).map(|path| {
         let text = read_small(Path::new(path), MAX_FILE_BYTES).ok()?;
         version_tag(&String::from_utf8_lossy(&text))
@@ -84,15 +78,13 @@ pub(crate) async fn node_fingerprint(
         },
         version_file: version_file(node),
         cluster_uid: local_cluster_uid(node, old.is_some()).await,
-        revision: match (member, old) {
-            (
-                LocalMemberState::Quorum { revision, .. } | LocalMemberState::NoQuorum { revision },
-                _,
-            ) => Some(*revision),
-            (_, Some(old)) => Some(old.revision),
-            _ => None,
+        revision: match member {
+            LocalMemberState::Quorum { revision, .. } | LocalMemberState::NoQuorum { revision } => {
+                Some(*revision)
+            }
+            _ => old.map(|old| old.revision),
         },
-        encryption: node.discovered_etcd().encryption.clone(),
+        encryption: node.located.encryption.clone(),
     }
 }
 
@@ -118,9 +110,7 @@ pub(crate) fn backup_fingerprint(
     with_uid: bool,
 ) -> Result<ClusterFingerprint, RestoreError> {
     let files = IdentityFilePaths::for_node(node);
-    let component = node
-        .control_plane
-        .component(ControlPlaneComponent::KubeApiserver);
+    let component = node.api_server_component();
     let manifest = component.and_then(|component| match &component.started_by {
         ComponentLauncher::Manifest(file) => Some(format!("{MANIFESTS_DIR}/{file}")),
         ComponentLauncher::Unit(_) => None,

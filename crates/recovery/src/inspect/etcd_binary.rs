@@ -149,7 +149,7 @@ fn image(node: &LocalNode) -> Result<&str> {
     image.ok_or_else(|| problem!("the etcd manifest does not specify an image"))
 }
 
-fn run_ctr(args: &[&str]) -> Result<String> {
+fn run_ctr(args: &[&str]) -> Result<()> {
     let mut ctr = Command::new("ctr");
     ctr.args(["--namespace", "k8s.io"]).args(args);
     let output = ctr
@@ -163,7 +163,7 @@ fn run_ctr(args: &[&str]) -> Result<String> {
             problem.trim()
         );
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(())
 }
 
 fn copy(program: &Path, destination: &Path) -> Result<()> {

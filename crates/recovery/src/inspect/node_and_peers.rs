@@ -7,7 +7,6 @@ use crate::diagnosis::{
 };
 use crate::error::{Result, problem};
 use crate::inspect::cluster_identity;
-use crate::local_backups;
 use crate::local_node::LocalNode;
 use crate::peer_probe::{
     PeerAddresses, PeerEndpoint, PeerUrlsByName, client_endpoints, discover_client_urls,
@@ -165,11 +164,8 @@ fn distinct_peers(
         let is_same = |name: &str, urls: &[String]| {
             peer.name == name || peer.peer_urls.iter().any(|url| urls.contains(url))
         };
-        if !is_same(node.name(), &own_urls)
-            && !others
-                .iter()
-                .any(|other| is_same(&other.name, &other.peer_urls))
-        {
+        let is_duplicate = |other: &PeerAddresses| is_same(&other.name, &other.peer_urls);
+        if !is_same(node.name(), &own_urls) && !others.iter().any(is_duplicate) {
             others.push(peer);
         }
     }
@@ -284,11 +280,12 @@ fn peers_from_database(members: &[StoredMember]) -> Vec<PeerAddresses> {
 
 /// Returns this cluster's best verified backup, and the members that it lists.
 pub(crate) fn best_backup(node: &LocalNode) -> Option<(BestLocalBackup, PeerUrlsByName)> {
-    let entry = local_backups::best_backup(
+    let latest = find_latest_backup(
         &node.backup_path,
         |backup| cluster_identity::may_belong_to_cluster(node, backup),
         |backup| cluster_identity::read_cluster_uid(node, backup),
-    )?;
+    );
+    let entry = latest.ok()??.entry;
     let record = entry.metadata()?;
     let facts = BestLocalBackup {
         name: entry.name.clone(),
@@ -334,7 +331,7 @@ async fn probe_peers(
     discover_client_urls(&mut peers).await;
     let mut probes = JoinSet::new();
     for (index, peer) in peers.into_iter().enumerate() {
-        let connections: Vec<_> = client_endpoints(&peer, &node.discovered_etcd().endpoint)
+        let connections: Vec<_> = client_endpoints(&peer, &node.located.endpoint)
             .iter()
             .map(|endpoint| node.connection_to(endpoint))
             .collect();
@@ -342,10 +339,6 @@ async fn probe_peers(
     }
     let mut probed: Vec<_> = probes.join_all().await;
     probed.sort_by_key(|(index, _)| *index);
-    let (mut facts, mut endpoints) = (Vec::new(), Vec::new());
-    for (_, (peer, endpoint)) in probed {
-        facts.push(peer);
-        endpoints.extend(endpoint);
-    }
-    (facts, endpoints)
+    let (facts, endpoints): (_, Vec<_>) = probed.into_iter().map(|(_, probed)| probed).unzip();
+    (facts, endpoints.into_iter().flatten().collect())
 }

@@ -49,13 +49,8 @@ pub(crate) fn find_without_backups(
         latest: None,
         is_same_cluster: &|_| false,
     };
-    with_member(
-        node,
-        &backups,
-        Some(member),
-        source_check_options(node, None),
-        console,
-    )
+    let checks = source_check_options(node, None);
+    with_member(node, &backups, Some(member), checks, console)
 }
 
 fn with_member(

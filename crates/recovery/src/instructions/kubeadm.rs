@@ -30,21 +30,19 @@ pub fn replace_node(node: &str, healthy: &str) -> Vec<ManualStep> {
                 remove_member.into(),
             ],
         },
-        ManualStep {
-            text: "On the same node, print the join command for the new machine. The certificate \
-             key in the command is valid for 2 hours:"
-                .into(),
-            commands: vec![
-                "key=$(kubeadm init phase upload-certs --upload-certs | tail -n 1)".into(),
-                r#"kubeadm token create --certificate-key "${key:?}" --print-join-command"#.into(),
+        ManualStep::new(
+            "On the same node, print the join command for the new machine. The certificate \
+             key in the command is valid for 2 hours:",
+            &[
+                "key=$(kubeadm init phase upload-certs --upload-certs | tail -n 1)",
+                r#"kubeadm token create --certificate-key "${key:?}" --print-join-command"#,
             ],
-        },
-        ManualStep {
-            text: "On the new machine, install the same kubelet, kubeadm and container runtime \
+        ),
+        ManualStep::new(
+            "On the new machine, install the same kubelet, kubeadm and container runtime \
              versions as on the other nodes, then run the printed command (`kubeadm join … \
-             --control-plane --certificate-key …`)."
-                .into(),
-            commands: Vec::new(),
-        },
+             --control-plane --certificate-key …`).",
+            &[],
+        ),
     ]
 }

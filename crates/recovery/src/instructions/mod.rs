@@ -1,9 +1,5 @@
 //! Builds the step-by-step recovery instructions for an administrator. `cluster-restore` and the
 //! printable runbook share them, so the two always agree.
-//!
-//! - [`cluster_restore`]: platforms that etcd-lifeboat restores itself.
-//! - [`kops`], [`kubeadm`], [`openshift`], [`rancher`]: procedures that use a platform's own tools.
-//! - [`runbook_scenarios`]: the runbook's failure scenarios.
 
 pub mod cluster_restore;
 pub mod kops;

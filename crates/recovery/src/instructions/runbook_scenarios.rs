@@ -1,7 +1,6 @@
 //! Lists the runbook's failure scenarios and their recovery steps, using the cluster's node names.
 
-use super::{ManualStep, kops, kubeadm, openshift, rancher};
-use crate::instructions::cluster_restore;
+use super::{ManualStep, cluster_restore, kops, kubeadm, openshift, rancher};
 use platform::rancher::RancherServerConfig;
 use platform::{Platform, RestoreMethod};
 use text::shell::ShellCommand;
@@ -32,11 +31,10 @@ pub fn failure_scenarios(
     let Some((first, others)) = nodes.split_first() else {
         return Vec::new();
     };
-    let all_others: Vec<_> = others.iter().map(|node| node.name.as_str()).collect();
     let names = NodeNames {
         first: &first.name,
         address: first.address.clone(),
-        others: all_others,
+        others: others.iter().map(|node| node.name.as_str()).collect(),
     };
     // The most common scenario. A full restore would needlessly discard all later changes.
     let deleted = RunbookScenario {

@@ -247,8 +247,7 @@ pub struct StoppedComponent {
 }
 
 impl StoppedComponent {
-    #[must_use]
-    pub fn new(instance: &InstalledComponent) -> Self {
+    fn new(instance: &InstalledComponent) -> Self {
         StoppedComponent {
             component: instance.component,
             started_by: instance.started_by.clone(),
@@ -386,13 +385,9 @@ impl Journal {
 
     #[must_use]
     pub fn following_step(&self) -> OperationStep {
-        let mut steps = self.operation.steps().iter();
-        let next = steps.by_ref().any(|step| *step == self.next);
-        steps
-            .next()
-            .filter(|_| next)
-            .copied()
-            .unwrap_or(OperationStep::Done)
+        let steps = self.operation.steps().iter().copied();
+        let mut remaining = steps.skip_while(|step| *step != self.next);
+        remaining.nth(1).unwrap_or(OperationStep::Done)
     }
 
     /// Returns the name of this operation's working directory inside the data directory.
@@ -413,32 +408,18 @@ impl Journal {
     /// Returns the journal of the fence operation that rolls this operation back.
     #[must_use]
     pub fn to_rollback_fence(&self) -> Journal {
+        let operation = RecoveryOperation::StandDown;
         Journal {
-            operation: RecoveryOperation::StandDown,
-            next: OperationStep::Stop,
-            was_stood_down: true,
-            is_undone: false,
+            stopped: self.stopped.clone(),
             // During a rollback, the data directory holds the old member.
             has_abandoned_member: self.next >= OperationStep::StartEtcd && !self.is_undone,
             // The joined cluster may be a restored one, and may be unreachable later.
             began_new_cluster: self.began_new_cluster
                 || self.operation == RecoveryOperation::Join
                     && self.next >= OperationStep::AddMember,
-            together: None,
-            backup: None,
-            later: None,
-            recovery_point: None,
-            database_only: false,
-            skip_hash_check: false,
-            allow_corrupt_alarm: false,
-            without: Vec::new(),
-            revision: None,
-            cluster_id: None,
-            learner_id: None,
             from_earlier: self.waiting.clone(),
             earlier_waits: self.waiting.is_some(),
-            endpoint: None,
-            ..self.clone()
+            ..Journal::begin(operation, &[], Some(self), &self.id, self.started_at)
         }
     }
 }

@@ -67,6 +67,11 @@ impl RollbackAction {
         }
     }
 
+    /// Returns whether the operation has gone too far to be rolled back normally.
+    pub(crate) fn is_too_late(self) -> bool {
+        matches!(self, Self::Abandon | Self::Unavailable)
+    }
+
     /// Serializes whether a rollback is possible, for the diagnosis JSON.
     pub(crate) fn serialize_is_possible<S: Serializer>(
         &self,

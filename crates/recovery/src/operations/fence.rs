@@ -4,14 +4,11 @@ use crate::console::Console;
 use crate::diagnosis::{DiagnosedSituation, LocalMemberState, advise};
 use crate::error::{Result, bail};
 use crate::inspect::node_and_peers::survey;
-use crate::journal::rollback_action::RollbackAction;
 use crate::journal::{Journal, OperationStep, RecoveryOperation};
 use crate::local_node::LocalNode;
-use crate::operations::join_and_resume::{new_journal, run_operation};
+use crate::operations::join_and_resume::{begin_journal, new_journal, run_operation};
 use crate::operations::rollback::roll_back_to_fenced;
 use crate::preflight::checks::check_node;
-use jiff::Timestamp;
-use restore::random_restore_id;
 
 /// Stops this node's control plane and moves its member's data aside.
 pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()> {
@@ -32,7 +29,13 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
     }
     let served = node.journal.clone().filter(has_served);
     let mut journal = match &served {
-        Some(served) => fence_journal_after(&node, served)?,
+        // A rollback returns to the paused restore or join.
+        Some(served) => Journal {
+            from_earlier: Some(served.work_dir_name()),
+            earlier_waits: true,
+            waiting: Some(served.work_dir_name()),
+            ..begin_journal(&node, RecoveryOperation::StandDown, None)?
+        },
         None => new_journal(&node, RecoveryOperation::StandDown)?,
     };
     if journal.was_stood_down {
@@ -75,10 +78,7 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
 /// Returns whether an operation was interrupted before it started a new member. Another node may
 /// since have been restored unnoticed, so neither this restore nor the old member may continue.
 fn can_be_abandoned(node: &LocalNode, unfinished: &Journal) -> bool {
-    let was_started = matches!(
-        node.rollback_action(unfinished),
-        RollbackAction::Abandon | RollbackAction::Unavailable
-    );
+    let was_started = node.rollback_action(unfinished).is_too_late();
     (unfinished.operation.is_restore() || unfinished.is_undone) && !was_started
 }
 
@@ -90,24 +90,4 @@ fn has_served(journal: &Journal) -> bool {
         OperationStep::StartApiServer | OperationStep::Continue
     );
     served && !journal.is_undone
-}
-
-/// Creates the journal for fencing a node with an unfinished restore or join. A rollback returns to
-/// that paused operation.
-fn fence_journal_after(node: &LocalNode, served: &Journal) -> Result<Journal> {
-    let id = random_restore_id()?;
-    let (components, now) = (&node.control_plane.components, Timestamp::now());
-    let journal = Journal::begin(
-        RecoveryOperation::StandDown,
-        components,
-        None,
-        id.as_str(),
-        now,
-    );
-    Ok(Journal {
-        from_earlier: Some(served.work_dir_name()),
-        earlier_waits: true,
-        waiting: Some(served.work_dir_name()),
-        ..journal
-    })
 }

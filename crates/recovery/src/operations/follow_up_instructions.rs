@@ -1,7 +1,6 @@
 //! Tells the user what to do next after an operation on this node.
 
-use crate::instructions::cluster_restore;
-use crate::instructions::kubeadm;
+use crate::instructions::{cluster_restore, kubeadm};
 use crate::journal::{Journal, RecoveryOperation};
 use crate::local_node::LocalNode;
 use platform::Platform;
@@ -20,9 +19,7 @@ pub(super) fn pause_text(node: &LocalNode, journal: &Journal) -> String {
              are missing from the restored cluster, but their pods may still be running and \
              writing to volumes. Inspect the cluster now, and power off any running node that \
              is missing from the node list:\n";
-        text += &lines(&cluster_restore::inspect_commands(
-            node.discovered_etcd().platform,
-        ));
+        text += &lines(&cluster_restore::inspect_commands(node.located.platform));
         text += &format!(
             "If the restored data is not what you expected, fence this node before \
              restoring another backup: {}\n",
@@ -61,9 +58,7 @@ pub(super) fn other_nodes_text(node: &LocalNode, journal: &Journal) -> String {
         journal.without.join(", ")
     );
     text += &lines(&cluster_restore::rejoin_commands());
-    if let (Platform::Kubeadm, Some(lost)) =
-        (node.discovered_etcd().platform, journal.without.first())
-    {
+    if let (Platform::Kubeadm, Some(lost)) = (node.located.platform, journal.without.first()) {
         text +=
             "If you are replacing a lost node with a new machine, follow these steps instead:\n";
         for line in format_numbered(&kubeadm::replace_node(lost, node.name())) {

@@ -129,15 +129,14 @@ async fn check_can_join(node: &LocalNode, endpoint: &str, journal: &mut Journal)
             learner.name
         );
     }
-    let is_loopback = |url: &&String| {
+    let is_loopback = |url: &String| {
         let host = parse_url_host(url);
         host == "localhost" || host.starts_with("127.") || host == "::1"
     };
-    let has_no_address =
-        |peer: &&&MemberListEntry| peer.peer_urls.iter().all(|url| is_loopback(&url));
+    let has_no_address = |peer: &&&MemberListEntry| peer.peer_urls.iter().all(is_loopback);
     // Old versions of kubeadm gave the first member a loopback peer URL.
     if let Some(peer) = others.iter().find(has_no_address)
-        && !own_urls.iter().all(|url| is_loopback(&url))
+        && !own_urls.iter().all(is_loopback)
     {
         bail!(
             "cannot join: member {} advertises a loopback peer URL ({}), which other nodes \
@@ -192,15 +191,19 @@ pub(super) fn new_journal(node: &LocalNode, operation: RecoveryOperation) -> Res
             before.operation.name()
         );
     }
+    begin_journal(node, operation, before)
+}
+
+/// Creates a journal without looking at the previous one. See [`Journal::begin`] for `fence`.
+pub(super) fn begin_journal(
+    node: &LocalNode,
+    operation: RecoveryOperation,
+    fence: Option<&Journal>,
+) -> Result<Journal> {
     let id = random_restore_id()?;
     let (components, now) = (&node.control_plane.components, Timestamp::now());
-    Ok(Journal::begin(
-        operation,
-        components,
-        before,
-        id.as_str(),
-        now,
-    ))
+    let journal = Journal::begin(operation, components, fence, id.as_str(), now);
+    Ok(journal)
 }
 
 /// Resumes an operation after a crash or an error. For a join, `endpoint` selects another member of
@@ -257,11 +260,7 @@ pub(super) async fn run_operation(
     journal: Journal,
     console: &dyn Console,
 ) -> Result<()> {
-    let mut runner = OperationRunner {
-        node,
-        journal,
-        console,
-    };
+    let mut runner = OperationRunner::new(node, journal, console);
     runner.run_steps().await?;
     let journal = runner.journal.clone();
     if journal.operation.is_restore() {
@@ -315,22 +314,15 @@ pub fn continue_operation(mut node: LocalNode, console: &dyn Console) -> Result<
         );
     };
     node.lock()?;
-    let server = node
-        .control_plane
-        .component(ControlPlaneComponent::KubeApiserver);
     if journal.next == OperationStep::StartApiServer
-        && let Some(server) = server
+        && let Some(server) = node.api_server_component()
         && !node.manager.can_start(&server.started_by)
     {
         bail!(
             "the API server has not been started yet; run `etcd-lifeboat cluster-restore --resume`"
         );
     }
-    finish(&mut OperationRunner {
-        node: &node,
-        journal,
-        console,
-    })
+    finish(&mut OperationRunner::new(&node, journal, console))
 }
 
 /// Returns whether the node has controllers that must wait until the user has inspected the

@@ -17,7 +17,6 @@ use crate::preflight::checks::{
 use crate::preflight::data_loss;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use platform::control_plane::ControlPlaneComponent;
 use restore::recovery_options::ranking::{
     RecoveryOption, RecoveryOptionSource, RecoveryOptionVerdict, best_recovery_option,
 };
@@ -141,11 +140,7 @@ impl RestorePlanner<'_> {
             });
         }
         let mut rows = options.rows(chosen);
-        if options
-            .all
-            .iter()
-            .any(|option| option.source.backup().is_none())
-        {
+        if options.all.iter().any(is_from_disk) {
             let text = "changes that exist only in this node's data directory will not be \
                         restored, but the directory will be kept";
             rows.push(["note".into(), text.into()]);
@@ -164,13 +159,8 @@ impl RestorePlanner<'_> {
         }
         let survey = survey(&self.node).await;
         check_peers(&survey, &self.journal)?;
-        let options = self.find_options(
-            survey
-                .facts
-                .backup
-                .as_ref()
-                .map(|backup| backup.name.as_str()),
-        );
+        let latest = survey.facts.backup.as_ref();
+        let options = self.find_options(latest.map(|backup| backup.name.as_str()));
         let chosen = best_disk_option(&self.node, &options)?;
         let mut rows = options.rows(chosen);
         if let Some(best) =
@@ -205,11 +195,7 @@ impl RestorePlanner<'_> {
         rows.insert(0, ["node".into(), node.name().into()]);
         rows.push(old_member_row(node, &self.journal));
         rows.extend(peer_rows(survey, &self.journal));
-        rows.extend(
-            warnings
-                .iter()
-                .map(|text| ["warning".into(), one_line(text)]),
-        );
+        rows.extend(warnings.iter().map(|text| warning_row(text)));
         self.console.show(ConsoleMessage::Plan(&rows));
         let cluster = "a new single-member cluster will start from the data on this node's disk. \
              The previous data directory will be retained.";
@@ -292,18 +278,17 @@ impl RestorePlanner<'_> {
     }
 }
 
+fn is_from_disk(option: &RecoveryOption) -> bool {
+    option.source.backup().is_none()
+}
+
 /// Returns the best option that uses the member's own data. Data that has diverged from the backups
 /// is eligible too, because the user asked for this disk.
 fn best_disk_option<'o>(
     node: &LocalNode,
     options: &'o RecoveryOptions,
 ) -> Result<&'o RecoveryOption> {
-    let from_disk = || {
-        options
-            .all
-            .iter()
-            .filter(|option| option.source.backup().is_none())
-    };
+    let from_disk = || options.all.iter().filter(|option| is_from_disk(option));
     let usable = from_disk().filter(|option| {
         option.is_valid() || matches!(option.verdict, RecoveryOptionVerdict::Diverged(_))
     });
@@ -365,10 +350,7 @@ fn split_brain_warning(survey: &NodeSurvey) -> String {
 
 /// Returns a warning for a dedicated etcd node, where nothing waits for `--continue`.
 fn external_api_server_warning(node: &LocalNode) -> &'static str {
-    match node
-        .control_plane
-        .component(ControlPlaneComponent::KubeApiserver)
-    {
+    match node.api_server_component() {
         Some(_) => "",
         None => {
             " This node does not run an API server. API servers on other machines will \
@@ -433,10 +415,12 @@ fn plan_rows(
         rows.push(["command for other nodes".into(), command.into()]);
     }
     let target = plan.target.iter().flat_map(|target| &target.warnings);
-    for warning in warnings.iter().chain(target) {
-        rows.push(["warning".into(), one_line(warning)]);
-    }
+    rows.extend(warnings.iter().chain(target).map(|text| warning_row(text)));
     rows
+}
+
+fn warning_row(text: &str) -> [String; 2] {
+    ["warning".into(), one_line(text)]
 }
 
 fn old_member_row(node: &LocalNode, journal: &Journal) -> [String; 2] {

@@ -10,13 +10,13 @@ use crate::inspect::recovery_options;
 use crate::journal::rollback_action::RollbackAction;
 use crate::journal::{Journal, OperationStep, RecoveryOperation, StoppedComponent};
 use crate::local_node::LocalNode;
-use crate::operations::join_and_resume::{log_operation, run_operation};
+use crate::operations::join_and_resume::{begin_journal, log_operation, run_operation};
 use crate::preflight::checks::{check_certificates, check_node, check_space_for_replay};
 use etcd_client::MemberClient;
 use jiff::Timestamp;
 use platform::control_plane::{ComponentLauncher, ControlPlaneComponent};
+use restore::StoppedMemberState;
 use restore::recovery_options::ranking::best_recovery_option;
-use restore::{StoppedMemberState, random_restore_id};
 use text::escape::counted;
 use text::shell::ShellCommand;
 
@@ -268,11 +268,7 @@ async fn check_does_not_serve(
 ) -> Result<()> {
     let survey = survey(node).await;
     let cluster_id = survey.own_cluster_id.map(|id| format!("{id:x}"));
-    let runner = OperationRunner {
-        node,
-        journal: journal.clone(),
-        console,
-    };
+    let runner = OperationRunner::new(node, journal.clone(), console);
     match survey.facts.member {
         LocalMemberState::Unknown { problem } => bail!(
             "cannot roll back: the state of etcd on this node is unknown ({problem}); no changes \
@@ -337,12 +333,7 @@ fn return_to_paused(node: &LocalNode, earlier: &Journal, console: &dyn Console) 
 pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Result<()> {
     check_node(&node)?;
     let earlier = match &node.journal {
-        Some(journal)
-            if !matches!(
-                node.rollback_action(journal),
-                RollbackAction::Abandon | RollbackAction::Unavailable
-            ) =>
-        {
+        Some(journal) if !node.rollback_action(journal).is_too_late() => {
             bail!(
                 "--force is not needed because the {} operation can still be rolled back \
                  normally; no changes were made. Retry without --force",
@@ -392,16 +383,7 @@ pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Resu
         ),
     )?;
     node.lock()?;
-    let id = random_restore_id()?;
-    let components = &node.control_plane.components;
-    let now = Timestamp::now();
-    let mut journal = Journal::begin(
-        RecoveryOperation::RestoreFromDisk,
-        components,
-        None,
-        id.as_str(),
-        now,
-    );
+    let mut journal = begin_journal(&node, RecoveryOperation::RestoreFromDisk, None)?;
     journal.switch_to_disk_restore(option);
     journal.from_earlier = Some(earlier.work_dir_name());
     journal.without.clone_from(&earlier.without);
@@ -429,11 +411,8 @@ fn last_restore(node: &LocalNode) -> Result<Journal> {
 /// Fails if the restored cluster has other members, which would keep serving the restored data.
 async fn check_single_member(node: &LocalNode) -> Result<()> {
     let survey = survey(node).await;
-    let others = survey
-        .facts
-        .peers
-        .iter()
-        .filter(|peer| matches!(peer.state, PeerState::Quorum | PeerState::Answers));
+    let peers = survey.facts.peers.iter();
+    let others = peers.filter(|peer| matches!(peer.state, PeerState::Quorum | PeerState::Answers));
     let others: Vec<_> = others.map(|peer| peer.name.as_str()).collect();
     if !others.is_empty() {
         bail!(
@@ -449,9 +428,7 @@ async fn check_single_member(node: &LocalNode) -> Result<()> {
     };
     // Read the member in the data directory. The survey describes the one that was moved aside.
     let placed = StoppedMemberState::read(node.data_dir(), node.wal_dir()).ok();
-    let of_disk = placed
-        .as_ref()
-        .and_then(|placed| placed.facts.membership.as_ref());
+    let of_disk = placed.and_then(|placed| placed.facts.membership);
     match members.or(of_disk.map(|list| list.members.len())) {
         Some(1) => Ok(()),
         Some(members) => bail!(

@@ -1,7 +1,7 @@
 //! Executes the steps of a journal. Every step is idempotent.
 
 use crate::console::{Console, ConsoleMessage};
-use crate::control_plane::{MemberDirs, processes};
+use crate::control_plane::{MemberDirs, processes, systemd_units};
 use crate::error::{RecoveryError, Result, bail, error_context, problem};
 use crate::inspect::node_and_peers::{best_backup, survey_with};
 use crate::inspect::{component_logs, etcd_binary, recovery_options};
@@ -56,22 +56,30 @@ pub(super) struct OperationRunner<'n> {
     pub(super) console: &'n dyn Console,
 }
 
-impl OperationRunner<'_> {
+impl<'n> OperationRunner<'n> {
+    pub(super) fn new(node: &'n LocalNode, journal: Journal, console: &'n dyn Console) -> Self {
+        OperationRunner {
+            node,
+            journal,
+            console,
+        }
+    }
+
     /// Runs steps until the operation finishes or has to wait for the user.
     pub(super) async fn run_steps(&mut self) -> Result<()> {
         while !matches!(
             self.journal.next,
             OperationStep::Continue | OperationStep::Done
         ) {
-            self.step(self.journal.next).await?;
+            self.run_next_step().await?;
             self.journal.next = self.journal.following_step();
             self.node.journal_file.write(&self.journal)?;
         }
         Ok(())
     }
 
-    async fn step(&mut self, step: OperationStep) -> Result<()> {
-        match step {
+    async fn run_next_step(&mut self) -> Result<()> {
+        match self.journal.next {
             OperationStep::Build => self.build(),
             OperationStep::Stop => {
                 self.recheck_peers().await?;
@@ -243,15 +251,9 @@ impl OperationRunner<'_> {
     }
 
     async fn stop(&self) -> Result<()> {
-        match self.journal.operation {
-            // Save the binary in case this node's disk is restored, even after an abandoned
-            // restore.
-            RecoveryOperation::StandDown
-            | RecoveryOperation::Restore
-            | RecoveryOperation::RestoreFromDisk => {
-                etcd_binary::save_if_running(self.node, &self.dirs(), self.console)
-            }
-            RecoveryOperation::Join => {}
+        // Save the binary in case this node's disk is restored, even after an abandoned restore.
+        if self.journal.operation != RecoveryOperation::Join {
+            etcd_binary::save_if_running(self.node, &self.dirs(), self.console);
         }
         let has_kubelet = processes::is_kubelet_running();
         let has_pods = self.journal.stopped.iter().any(is_pod);
@@ -270,9 +272,7 @@ impl OperationRunner<'_> {
     }
 
     async fn wait_until_gone(&self, has_kubelet: bool) -> Result<()> {
-        let mut component = self.journal.stopped.iter();
-        let has_units =
-            component.any(|component| matches!(component.started_by, ComponentLauncher::Unit(_)));
+        let has_units = !self.journal.stopped.iter().all(is_pod);
         // The kubelet and systemd stop processes themselves.
         let waits = has_kubelet || has_units;
         let (supervisor_timeout, settle_period) = match (waits, has_kubelet) {
@@ -353,20 +353,16 @@ impl OperationRunner<'_> {
             return Ok(());
         }
         let (old_dir, old_wal) = (dirs.old_data_dir(), dirs.old_wal_dir());
+        let revision = self.journal.revision;
         match StoppedMemberState::read(&old_dir, old_wal.as_deref()) {
-            Ok(old)
-                if self
-                    .journal
-                    .revision
-                    .is_some_and(|begin| begin <= old.revision) =>
-            {
+            Ok(old) if revision.is_some_and(|begin| begin <= old.revision) => {
                 bail!(
                     "cannot continue the restore because clients watching etcd would miss \
                      updates. Clients may have seen revisions up to {}, but the restored cluster \
                      would start at revision {}. Run `etcd-lifeboat cluster-restore --rollback`, \
                      then retry the restore to recalculate the revision bump",
                     old.revision,
-                    self.journal.revision.unwrap_or_default()
+                    revision.unwrap_or_default()
                 )
             }
             Ok(_) => {}
@@ -385,13 +381,8 @@ impl OperationRunner<'_> {
         };
         let path = old_dir.join(CHANGES_FILE);
         let monitor = self.console.progress();
-        match RestoreImpact::compute(
-            &old_dir,
-            old_wal.as_deref(),
-            &backup,
-            Some(&path),
-            &*monitor,
-        ) {
+        let old_wal = old_wal.as_deref();
+        match RestoreImpact::compute(&old_dir, old_wal, &backup, Some(&path), &*monitor) {
             Ok(changes) => {
                 self.console
                     .show(ConsoleMessage::Concerns(&changes.concerns));
@@ -416,7 +407,6 @@ impl OperationRunner<'_> {
         self.console.report("starting etcd");
         self.start(ControlPlaneComponent::Etcd)?;
         let member = self.node.local_connection();
-        let is_join = self.journal.operation == RecoveryOperation::Join;
         let started = Instant::now();
         let mut is_reported = false;
         let mut stopped = self.journal.stopped.iter();
@@ -430,7 +420,7 @@ impl OperationRunner<'_> {
                      `etcd-lifeboat cluster-restore --resume --user root`"
                 ),
                 Err(error) => error.to_string(),
-                Ok(client) => match self.serving_problem(&client, is_join).await {
+                Ok(client) => match self.serving_problem(&client).await {
                     Ok(None) => return Ok(()),
                     Ok(Some(problem)) => problem,
                     Err(RecoveryError::Member(error)) if error.needs_user() => bail!(
@@ -487,11 +477,7 @@ impl OperationRunner<'_> {
     }
 
     /// Returns why the local member is not serving, or `None` if it is.
-    async fn serving_problem(
-        &self,
-        client: &MemberClient,
-        is_join: bool,
-    ) -> Result<Option<String>> {
+    async fn serving_problem(&self, client: &MemberClient) -> Result<Option<String>> {
         let status = client.status().await?;
         let cluster_id = format!("{:x}", status.cluster_id);
         if let Some(expected) = &self.journal.cluster_id
@@ -499,7 +485,7 @@ impl OperationRunner<'_> {
         {
             bail!("cluster ID mismatch: etcd reports {cluster_id}, expected {expected}");
         }
-        if is_join {
+        if self.journal.operation == RecoveryOperation::Join {
             return Ok(None);
         }
         let Some(revision) = client.linearizable_revision().await? else {
@@ -541,14 +527,10 @@ impl OperationRunner<'_> {
                 Err(error) => error.to_string(),
             };
             if started.elapsed() > start_timeout() {
-                let server = self
-                    .node
-                    .control_plane
-                    .component(ControlPlaneComponent::KubeApiserver);
                 let fallback_hint = "If the restored data is unusable, fence this node with \
                      `etcd-lifeboat cluster-restore --stand-down` and start a new restore";
                 return Err(start_timeout_error(
-                    server,
+                    self.node.api_server_component(),
                     start_timeout(),
                     &last_problem,
                     fallback_hint,
@@ -573,7 +555,7 @@ impl OperationRunner<'_> {
 
     fn restart_kubelet(&self) {
         // This fails where systemd does not manage the kubelet.
-        if self.node.manager.restart_kubelet().is_ok() {
+        if systemd_units::restart_kubelet().is_ok() {
             self.console.report(
                 "restarted the kubelet to apply the manifest change (it ignores static pod \
                  changes until it has connected to an API server)",

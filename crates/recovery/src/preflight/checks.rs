@@ -9,12 +9,11 @@ use crate::inspect::node_and_peers::NodeSurvey;
 use crate::journal::Journal;
 use crate::local_node::LocalNode;
 use disk::regular_file::{decode_text, read_small};
-use etcd_client::MemberClient;
-use etcd_client::parse_url_host;
+use etcd_client::{MemberClient, parse_url_host};
 use host::certificate_check::{ServerCertificateProblem, check_certificate, has_expired};
 use host::local_address::is_local_endpoint;
 use jiff::Timestamp;
-use platform::control_plane::{ComponentLauncher, ControlPlane};
+use platform::control_plane::ComponentLauncher;
 use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
 use restore::{RestoreSource, StoppedMemberState, is_locked};
 use std::io;
@@ -94,11 +93,8 @@ fn has_own_member(node: &LocalNode) -> bool {
     let Ok(old) = StoppedMemberState::read(&data_dir, wal_dir.as_deref()) else {
         return false;
     };
-    let members = old
-        .facts
-        .membership
-        .map_or_else(Vec::new, |membership| membership.members);
-    members.iter().any(|member| {
+    let mut members = old.facts.membership.iter().flat_map(|list| &list.members);
+    members.any(|member| {
         let mut urls = member.peer_urls.clone();
         urls.sort();
         Some(member.id) == old.member_id && urls == node.peer_urls()
@@ -107,25 +103,18 @@ fn has_own_member(node: &LocalNode) -> bool {
 
 /// Checks that clients and peers will accept this node's certificates. Returns warnings.
 pub(crate) fn check_certificates(node: &LocalNode, now: Timestamp) -> Result<Vec<String>> {
-    let ControlPlane {
-        member, api_server, ..
-    } = &node.control_plane;
+    let member = &node.control_plane.member;
     let mut served = Vec::new();
     let peer_urls = node.peer_urls();
     if let Some(certificate) = &member.certificate {
-        served.push((
-            certificate,
-            parse_url_host(&node.discovered_etcd().endpoint),
-        ));
+        served.push((certificate, parse_url_host(&node.located.endpoint)));
     }
     if let Some(certificate) = &member.peer_certificate {
-        served.extend(
-            peer_urls
-                .iter()
-                .map(|url| (certificate, parse_url_host(url))),
-        );
+        for url in &peer_urls {
+            served.push((certificate, parse_url_host(url)));
+        }
     }
-    if let Some(server) = api_server
+    if let Some(server) = &node.control_plane.api_server
         && let Some(certificate) = &server.certificate
     {
         served.push((certificate, parse_url_host(&server.url)));
@@ -212,11 +201,8 @@ pub(crate) fn check_peers(survey: &NodeSurvey, journal: &Journal) -> Result<()> 
     check_other_members(survey, journal).map_err(error_context("cannot restore"))?;
     let peers = &survey.facts.peers;
     let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
-    if let Some(unknown) = journal
-        .without
-        .iter()
-        .find(|name| !known.contains(&name.as_str()))
-    {
+    let mut without = journal.without.iter();
+    if let Some(unknown) = without.find(|name| !known.contains(&name.as_str())) {
         let known = if known.is_empty() {
             "no other members are known".to_string()
         } else {
@@ -229,16 +215,12 @@ pub(crate) fn check_peers(survey: &NodeSurvey, journal: &Journal) -> Result<()> 
 
 /// Like [`check_peers`], but skips the local member, which may already be in the restored cluster.
 pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Result<()> {
-    let peers: Vec<_> = survey
-        .facts
-        .peers
-        .iter()
-        .filter(|peer| {
-            // The peer may have joined the restored cluster while this restore was paused.
-            let is_ours = survey.is_member_of(&peer.name, journal.cluster_id.as_deref());
-            !is_ours && !is_co_restored(survey, journal, peer)
-        })
-        .collect();
+    let is_foreign = |peer: &&ProbedPeer| {
+        // The peer may have joined the restored cluster while this restore was paused.
+        let is_ours = survey.is_member_of(&peer.name, journal.cluster_id.as_deref());
+        !is_ours && !is_co_restored(journal, peer)
+    };
+    let peers: Vec<_> = survey.facts.peers.iter().filter(is_foreign).collect();
     let in_state = |state| {
         let names = peers.iter().filter(move |peer| peer.state == state);
         names.map(|peer| peer.name.as_str()).collect::<Vec<_>>()
@@ -261,11 +243,8 @@ pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Res
         );
     }
     let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
-    let missing: Vec<_> = known
-        .iter()
-        .filter(|name| !journal.without.iter().any(|given| given == *name))
-        .copied()
-        .collect();
+    let mut missing = known.clone();
+    missing.retain(|name| !journal.without.iter().any(|given| given == name));
     if !missing.is_empty() {
         let members = peers.len() + 1;
         let quorum = members / 2 + 1;
@@ -324,12 +303,13 @@ pub(crate) async fn check_not_already_member(
     Ok(())
 }
 
-/// Returns whether `peer` is restored together with this member and is not in another cluster.
-fn is_co_restored(survey: &NodeSurvey, journal: &Journal, peer: &ProbedPeer) -> bool {
+/// Returns whether `peer` is restored together with this member and has not formed a cluster yet.
+fn is_co_restored(journal: &Journal, peer: &ProbedPeer) -> bool {
     let is_expected = match peer.state {
         // A member does not report its cluster ID while it waits for the others.
         PeerState::Stopped | PeerState::Answers => true,
-        PeerState::Quorum => survey.is_member_of(&peer.name, journal.cluster_id.as_deref()),
+        // A peer with quorum is recognized by its cluster ID instead.
+        PeerState::Quorum => false,
         // The peer may be running behind a network partition.
         PeerState::Unreachable => false,
     };

@@ -11,7 +11,7 @@ use kubernetes_objects::describe_loss;
 use repository::change_log::taken_at;
 use restore::new_cluster::revision_bump::MIN_AUTO_BUMP;
 use restore::{RestoreSource, format_utc_and_local, temporary_snapshot};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use text::shell::ShellCommand;
 
 const DATABASE_PATH: &str = "member/snap/db";
@@ -28,16 +28,13 @@ pub(crate) fn show(
 ) {
     let (data_dir, wal_dir) = node.old_data_dirs();
     let database = data_dir.join(DATABASE_PATH);
+    let since = at.or_else(|| source.record.as_ref().map(taken_at));
     let (old, wal) = match disk {
         DataDirState::Readable { .. } => (data_dir, wal_dir),
         // The database is safe to read, because it does not change without quorum.
         DataDirState::InUse => (database.clone(), None),
         DataDirState::Missing | DataDirState::Damaged { .. } => {
-            console.print(&loss_summary(
-                at.or_else(|| backup_time(source)),
-                None,
-                None,
-            ));
+            console.print(&loss_summary(since, None, None));
             return;
         }
     };
@@ -48,18 +45,12 @@ pub(crate) fn show(
         return;
     }
     let changes = compare(&old, wal.as_deref(), source, console);
-    let text = loss_summary(
-        at.or_else(|| backup_time(source)),
-        modified_at(&database),
-        changes.as_ref().ok(),
-    );
+    let text = loss_summary(since, modified_at(&database), changes.as_ref().ok());
     console.print(&text);
     match changes {
         Ok(changes) => {
-            console.print(&top_losses_text(
-                &changes,
-                &diff_command(&old, wal.as_deref(), source),
-            ));
+            let command = diff_command(&old, wal.as_deref(), source);
+            console.print(&top_losses_text(&changes, &command));
             // A real restore shows the concerns later, when the user can inspect the cluster.
             if dry_run {
                 console.show(ConsoleMessage::Concerns(&changes.concerns));
@@ -84,10 +75,6 @@ fn compare(
     };
     let new = later.as_ref().map_or(&source.path, |later| &later.path);
     RestoreImpact::compute(old, wal, new, None, &*monitor)
-}
-
-fn backup_time(source: &RestoreSource) -> Option<Timestamp> {
-    source.record.as_ref().map(taken_at)
 }
 
 fn modified_at(database: &Path) -> Option<Timestamp> {
@@ -124,9 +111,8 @@ fn loss_summary(
         format!(". The data loss window is at most {time:#}")
     });
     let count = match changes.map(|changes| changes.revisions) {
-        None => "all changes".into(),
         // After an earlier revision bump, the difference is not a number of changes.
-        Some(MIN_AUTO_BUMP..) => "all changes".into(),
+        None | Some(MIN_AUTO_BUMP..) => "all changes".into(),
         Some(1) => "1 change".into(),
         Some(count) => format!("{count} changes"),
     };
@@ -147,11 +133,8 @@ fn top_losses_text(changes: &RestoreImpact, command: &str) -> String {
 fn diff_command(old: &Path, wal: Option<&Path>, source: &RestoreSource) -> String {
     let backup = match &source.record {
         // Pass the backup directory, so that `diff` can roll forward with the change log.
-        Some(_) => source
-            .path
-            .parent()
-            .map_or_else(PathBuf::new, Path::to_path_buf),
-        None => source.path.clone(),
+        Some(_) => source.path.parent().unwrap_or(Path::new("")),
+        None => &source.path,
     };
     ShellCommand::new("etcd-lifeboat diff")
         .arg(old.display())
