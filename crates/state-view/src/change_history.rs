@@ -3,14 +3,13 @@
 use super::error::StateViewError;
 use super::on_disk_key_set::{OnDiskKeySet, OnDiskKeySetBuilder};
 use crate::source_selection::RequestedPoint;
-use change_log::{IncarnationId, LogHistory, LogRecordKind, TimestampedRevision};
+use change_log::{IncarnationId, LogHistory, LogRecordKind};
 use disk::scratch_file::ScratchDir;
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::{is_terminating, written_at};
 use repository::directory::Repository;
-use repository::timeline;
-use repository::timeline::Timeline;
 use repository::timeline::time_lookup::TimeLookup;
+use repository::timeline::{IncarnationSpan, Timeline};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
@@ -38,9 +37,10 @@ pub struct KeyChange<'c> {
 
 /// A span of the change log within one incarnation of the cluster.
 pub(super) struct LogSpan {
-    incarnation: IncarnationId,
-    /// The index of the incarnation in the timeline, and its details.
-    timeline_entry: (usize, Option<timeline::IncarnationSpan>),
+    pub(super) incarnation: IncarnationId,
+    /// The index of the incarnation in the timeline.
+    timeline_index: usize,
+    details: Option<IncarnationSpan>,
     history: LogHistory<'static>,
 }
 
@@ -61,7 +61,7 @@ impl LogSpan {
     /// Returns the last revision known to be at or before `time`.
     fn revision_at(&self, time: Timestamp) -> i64 {
         let mark = self.history.marks_around_time(time).after;
-        mark.map_or(0, |mark: TimestampedRevision| mark.revision)
+        mark.map_or(0, |mark| mark.revision)
     }
 
     fn time_range(&self) -> Option<(Timestamp, Timestamp)> {
@@ -84,7 +84,7 @@ pub struct HistoryGap {
     pub from: Timestamp,
     pub to: Timestamp,
     /// The incarnation that ended here, if a new one began.
-    pub ended: Option<timeline::IncarnationSpan>,
+    pub ended: Option<IncarnationSpan>,
 }
 
 impl ChangeHistory {
@@ -97,7 +97,8 @@ impl ChangeHistory {
             .filter_map(|(incarnation, names)| {
                 Some(LogSpan {
                     incarnation: names.first()?.incarnation,
-                    timeline_entry: (incarnation, incarnations.get(&incarnation).cloned()),
+                    timeline_index: incarnation,
+                    details: incarnations.get(&incarnation).cloned(),
                     history: timeline.load_history(&names),
                 })
             });
@@ -129,9 +130,8 @@ impl ChangeHistory {
         let has_started =
             |span: &&LogSpan| span.time_range().is_some_and(|(since, _)| since <= time);
         let span = self.spans.iter().rfind(has_started).or(self.spans.first());
-        if let Some(incarnation) = span.map(|span| span.timeline_entry.0) {
-            self.spans
-                .retain(|span| span.timeline_entry.0 == incarnation);
+        if let Some(incarnation) = span.map(|span| span.timeline_index) {
+            self.spans.retain(|span| span.timeline_index == incarnation);
         }
         self
     }
@@ -151,14 +151,11 @@ impl ChangeHistory {
         });
         let pairs = self.spans.iter().zip(self.spans.iter().skip(1));
         let between = pairs.filter_map(|(span, next)| {
+            let is_last = span.timeline_index != next.timeline_index;
             Some(HistoryGap {
                 from: span.time_range()?.1,
                 to: next.time_range()?.0,
-                ended: span
-                    .timeline_entry
-                    .1
-                    .clone()
-                    .filter(|_| span.timeline_entry.0 != next.timeline_entry.0),
+                ended: span.details.clone().filter(|_| is_last),
             })
         });
         within.chain(between).collect()
@@ -221,7 +218,7 @@ impl ChangeHistory {
         let read = span.revision_at(time);
         Ok(match self.timeline.at_time(time, &[prefix.to_vec()])? {
             TimeLookup::Found(point) | TimeLookup::After(point, _)
-                if point.incarnation == span.timeline_entry.0 =>
+                if point.incarnation == span.timeline_index =>
             {
                 point.revision.max(read)
             }

@@ -69,10 +69,6 @@ struct DeletionTracker {
 }
 
 impl DeletionTracker {
-    fn value(&self) -> &[u8] {
-        self.value.as_deref().unwrap_or_default()
-    }
-
     fn add(&mut self, change: &KeyChange<'_>) {
         let is_marked = change.value.is_some_and(kubernetes_objects::is_terminating);
         let is_end = change.is_deletion || is_marked;
@@ -193,13 +189,8 @@ impl ChangeHistory {
         else {
             return Ok(());
         };
-        let Some(span) = self.newest_first().find(|span| {
-            span.point_at(0)
-                == RequestedPoint::Logged {
-                    incarnation,
-                    revision: 0,
-                }
-        }) else {
+        let mut spans = self.newest_first();
+        let Some(span) = spans.find(|span| span.incarnation == incarnation) else {
             return Ok(());
         };
         for prefix in prefixes {
@@ -238,16 +229,15 @@ impl ChangeHistory {
                     if !deletion.is_gone && !include_recreated {
                         return ControlFlow::Continue(());
                     }
-                    let verdict = classify(&tracker.key, tracker.value());
+                    let value = tracker.value.as_deref().unwrap_or_default();
+                    let verdict = classify(&tracker.key, value);
                     if verdict != AccidentalDeletionVerdict::No {
                         let is_together =
                             |earlier: &&Deletion| within_incident_window(earlier.at, deletion.at);
                         let earlier = tracker.earlier.iter().filter(is_together);
                         for related in earlier.chain([&deletion]) {
-                            deletions.insert(&to_sort_key(
-                                related,
-                                verdict == AccidentalDeletionVerdict::Yes,
-                            ));
+                            let is_certain = verdict == AccidentalDeletionVerdict::Yes;
+                            deletions.insert(&to_sort_key(related, is_certain));
                         }
                     }
                     ControlFlow::Continue(())

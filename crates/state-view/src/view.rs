@@ -105,12 +105,6 @@ fn find_missing_changes(
         omitted.any(|prefix| requested.starts_with(prefix.as_bytes()))
     };
     let omits_all = !requested.is_empty() && requested.iter().all(is_omitted);
-    if covered_until(history.segments(), low) < high {
-        return MissingChanges {
-            prefixes: vec![String::new()],
-            omits_all,
-        };
-    }
     // A broad query does not cover prefixes whose old changes are dropped on purpose.
     let is_requested = |prefix: &str| {
         requested.iter().any(|requested| {
@@ -118,9 +112,14 @@ fn find_missing_changes(
                 || prefix.as_bytes().starts_with(requested) && !is_ephemeral_prefix(prefix)
         })
     };
-    let affected = omitted.iter().filter(|prefix| is_requested(prefix));
+    let prefixes = if covered_until(history.segments(), low) < high {
+        vec![String::new()]
+    } else {
+        let affected = omitted.iter().filter(|prefix| is_requested(prefix));
+        affected.map(ToString::to_string).collect()
+    };
     MissingChanges {
-        prefixes: affected.map(ToString::to_string).collect(),
+        prefixes,
         omits_all,
     }
 }
@@ -283,13 +282,11 @@ impl StateView {
                     if !is_wanted(key) {
                         return ControlFlow::Continue(());
                     }
-                    match merge.merge_log_key(key, state.into()) {
-                        Ok(flow) => flow,
-                        Err(error) => {
-                            problem = Some(error);
-                            ControlFlow::Break(())
-                        }
-                    }
+                    let merged = merge.merge_log_key(key, state.into());
+                    merged.unwrap_or_else(|error| {
+                        problem = Some(error);
+                        ControlFlow::Break(())
+                    })
                 })?;
         }
         if let Some(problem) = problem {
@@ -327,9 +324,8 @@ impl StateView {
         let location = location.map(|location| location.revision);
         match location.filter(|location| location.main <= self.revision.min(self.backup_revision)) {
             Some(location) => {
-                if let Some(stored) = self
-                    .record_at(location)?
-                    .filter(|stored| has_key(stored, key))
+                if let Some(stored) = self.record_at(location).map_err(self.snapshot_error())?
+                    && parse_record(&stored).is_some_and(|record| record.key == key)
                 {
                     let _ = emit_record(&stored, visit);
                     let mut uncertainty = StateUncertainty::default();
@@ -347,19 +343,15 @@ impl StateView {
         self.for_each_key(&[key.to_vec()], &|other| other == key, visit)
     }
 
-    fn record_at(&self, revision: Revision) -> Result<Option<Vec<u8>>, StateViewError> {
+    fn record_at(&self, revision: Revision) -> Result<Option<Vec<u8>>, KeyspaceError> {
         let database = self.source.data();
-        let bolt =
-            BoltFile::open(&database).map_err(|error| self.snapshot_error()(error.into()))?;
-        let records = RecordsByRevision::new(&bolt, MAX_RECORD_BYTES as u64);
-        let mut records = records.map_err(self.snapshot_error())?;
-        records.get(revision).map_err(self.snapshot_error())
+        let bolt = BoltFile::open(&database)?;
+        RecordsByRevision::new(&bolt, MAX_RECORD_BYTES as u64)?.get(revision)
     }
 }
 
-fn has_key(stored: &[u8], key: &[u8]) -> bool {
-    let at_start = Revision { main: 0, sub: 0 };
-    LogRecord::parse(at_start, false, stored).is_some_and(|record| record.key == key)
+fn parse_record(stored: &[u8]) -> Option<LogRecord<'_>> {
+    LogRecord::parse(Revision { main: 0, sub: 0 }, false, stored)
 }
 
 /// Decodes a stored etcd record and passes it to `visit`.
@@ -367,8 +359,7 @@ fn emit_record(
     stored: &[u8],
     visit: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    let at_start = Revision { main: 0, sub: 0 };
-    let Some(record) = LogRecord::parse(at_start, false, stored) else {
+    let Some(record) = parse_record(stored) else {
         return ControlFlow::Continue(());
     };
     let content = record.key_value();
@@ -420,9 +411,7 @@ impl KeyMerger<'_, '_, '_> {
             LogLookup::AskBackup if self.is_exact => {}
             LogLookup::AskBackup => self.uncertainty.add(key),
             LogLookup::Put(stored) => {
-                if emit_record(&stored, self.visit).is_break() {
-                    self.is_stopped = true;
-                }
+                self.is_stopped |= emit_record(&stored, self.visit).is_break();
                 if is_in_backup {
                     self.advance()?;
                 }

@@ -20,35 +20,17 @@ struct ObjectDiff {
     is_new: bool,
     /// The creation event, if that was the first change.
     creation: Option<ObjectChangeEvent>,
-    last: Option<LastChange>,
-}
-
-struct LastChange {
-    revision: i64,
-    is_deletion: bool,
-    at: Option<Timestamp>,
-    is_exact: bool,
-    state: Option<DecodedVersion>,
+    /// The last change, without its key and value, and the state after it.
+    last: Option<(KeyChange<'static>, Option<DecodedVersion>)>,
 }
 
 impl ObjectDiff {
     /// Returns the net difference as a single event.
     fn into_line(self, log: &VersionReader<'_>) -> Option<ResultLine> {
-        let last = self.last?;
-        let is_never_seen = last.is_deletion && self.first.is_none();
-        let change = KeyChange {
-            key: &self.key,
-            incarnation: 0,
-            is_before: false,
-            revision: last.revision,
-            value: None,
-            at: last.at,
-            is_exact: last.is_exact,
-            version: i64::from(self.is_new),
-            lease: 0,
-            is_deletion: last.is_deletion,
-        };
-        let state = last.state.as_ref();
+        let (mut change, state) = self.last?;
+        change.version = i64::from(self.is_new);
+        let is_never_seen = change.is_deletion && self.first.is_none();
+        let state = state.as_ref();
         let states = [
             state.and_then(|state| state.as_ref().ok()),
             self.first.as_ref(),
@@ -81,14 +63,10 @@ pub(super) fn read(
     }
     let mut current: Option<ObjectDiff> = None;
     let flow = log.each((since, until), &mut |object, change, state| {
-        if current
-            .as_ref()
-            .is_none_or(|current| current.key != change.key)
-        {
-            let before = current.take().and_then(|before| before.into_line(&log));
-            if before.is_some_and(|line| sink(line).is_break()) {
-                return Ok(ControlFlow::Break(()));
-            }
+        let finished = current.take_if(|diff| diff.key != change.key);
+        let line = finished.and_then(|diff| diff.into_line(&log));
+        if line.is_some_and(|line| sink(line).is_break()) {
+            return Ok(ControlFlow::Break(()));
         }
         let diff = current.get_or_insert_with(|| ObjectDiff {
             object: object.clone(),
@@ -106,13 +84,12 @@ pub(super) fn read(
             diff.creation = describe_change(object, change, None, state.as_ref(), false);
         }
         diff.is_new |= diff.last.is_none() && diff.first.is_none() && change.version == 1;
-        diff.last = Some(LastChange {
-            revision: change.revision,
-            is_deletion: change.is_deletion,
-            at: change.at,
-            is_exact: change.is_exact,
-            state,
-        });
+        let change = KeyChange {
+            key: &[],
+            value: None,
+            ..*change
+        };
+        diff.last = Some((change, state));
         Ok(ControlFlow::Continue(()))
     })?;
     if flow.is_break() {

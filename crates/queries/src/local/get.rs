@@ -9,6 +9,7 @@ use crate::result_line::{ResultLine, wire_name};
 use disk::scratch_file::ScratchDir;
 use kubernetes_objects::LabelSelector;
 use kubernetes_objects::object_selection::{ObjectSelection, VOLUMES};
+use repository::directory::Repository;
 use state_view::{
     ChangeHistory, KeyScope, OnDiskKeySetBuilder, PastKeyValue, RequestedPoint, StateUncertainty,
     StateViewError,
@@ -67,23 +68,15 @@ pub(super) fn read(
     };
     let decoder = source.decoder()?;
     let count = Cell::new(0u64);
-    let mut visit = |entry: PastKeyValue<'_>| match to_line(
-        &selection,
-        objects.selector.as_ref(),
-        &entry,
-        &decoder,
-    ) {
-        None => ControlFlow::Continue(()),
-        Some(line) => {
-            count.set(count.get() + 1);
-            emit(line)
-        }
+    let mut visit = |entry: PastKeyValue<'_>| {
+        let Some(line) = to_line(&selection, objects.selector.as_ref(), &entry, &decoder) else {
+            return ControlFlow::Continue(());
+        };
+        count.set(count.get() + 1);
+        emit(line)
     };
-    let scratch = ScratchDir::new(
-        source
-            .repository()
-            .map_or(Path::new(""), |entry| entry.root()),
-    );
+    let root = source.repository().map(Repository::root);
+    let scratch = ScratchDir::new(root.unwrap_or(Path::new("")));
     let mut changed_later = OnDiskKeySetBuilder::new(&scratch);
     if let Some(repository) = source.repository().filter(|_| is_individual) {
         ChangeHistory::open(repository)?.for_each_deleted_since(

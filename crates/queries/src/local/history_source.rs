@@ -63,11 +63,8 @@ impl LocalHistory {
         options: LocalHistoryOptions,
         warn: WarningHandler,
     ) -> Self {
-        Self::new(
-            HistorySource::Snapshot(path, OnceCell::new()),
-            options,
-            warn,
-        )
+        let data = HistorySource::Snapshot(path, OnceCell::new());
+        Self::new(data, options, warn)
     }
 
     fn new(data: HistorySource, options: LocalHistoryOptions, warn: WarningHandler) -> Self {
@@ -190,14 +187,9 @@ impl LocalHistory {
         if let (None, Some(repository)) = (&found, self.repository()) {
             let deleted = ChangeHistory::open(repository)?.before_last_deletions(
                 &prefixes,
-                &|_, crd| {
-                    let crd = stored::read(crd, 0).ok();
-                    let resource = crd.and_then(|crd| ResourceType::from_crd(&crd.object));
-                    if resource.is_some_and(|resource| resource.is_named(name)) {
-                        AccidentalDeletionVerdict::Yes
-                    } else {
-                        AccidentalDeletionVerdict::No
-                    }
+                &|_, crd| match custom_resource_named(name, crd, 0) {
+                    Some(_) => AccidentalDeletionVerdict::Yes,
+                    None => AccidentalDeletionVerdict::No,
                 },
                 false,
             )?;
@@ -218,9 +210,7 @@ impl LocalHistory {
         let past = self.state_at(when, KeyScope::Prefixes(prefixes))?;
         let mut found = None;
         past.for_each_key(prefixes, &|_| true, &mut |crd| {
-            let read = stored::read(crd.value, crd.revision).ok();
-            found = read.and_then(|crd| ResourceType::from_crd(&crd.object));
-            found = found.take().filter(|resource| resource.is_named(name));
+            found = custom_resource_named(name, crd.value, crd.revision);
             match found {
                 Some(_) => ControlFlow::Break(()),
                 None => ControlFlow::Continue(()),
@@ -251,6 +241,12 @@ impl LocalHistory {
             namespace: objects.namespace.clone(),
         })
     }
+}
+
+/// Returns the resource that a stored CRD defines, if it has this name.
+fn custom_resource_named(name: &str, crd: &[u8], revision: i64) -> Option<ResourceType> {
+    let crd = stored::read(crd, revision).ok()?;
+    ResourceType::from_crd(&crd.object).filter(|resource| resource.is_named(name))
 }
 
 /// Asks the backup server to record the newest changes, unless the log already reaches `until`

@@ -55,21 +55,23 @@ pub(super) fn before_deletion(
         Some(format!("{}/{name}", arg.kind))
     });
     let mut names: Vec<_> = names.collect();
-    if let Some(namespace) = objects
-        .namespace
-        .clone()
-        .filter(|_| is_all && names.is_empty())
+    if let Some(namespace) = &objects.namespace
+        && is_all
+        && names.is_empty()
     {
         names.push(format!("namespace/{namespace}"));
     }
-    let selector_for = |resources: Vec<String>| ObjectSelector {
-        resources,
-        ..objects.clone()
+    let select = |resources: Vec<String>| {
+        let objects = ObjectSelector {
+            resources,
+            ..objects.clone()
+        };
+        source.selection(&objects, RequestedPoint::Newest)
     };
     // A namespace that has been recreated must not hide a later deletion inside it.
     let mut named_deletion = None;
     if let [name] = names.as_slice() {
-        let keys = source.selection(&selector_for(vec![name.clone()]), RequestedPoint::Newest)?;
+        let keys = select(vec![name.clone()])?;
         for key in keys.single_object_keys().unwrap_or_default() {
             if let Some(last) = changes.last_deletion(&key)? {
                 if last.is_gone || !is_all {
@@ -84,7 +86,7 @@ pub(super) fn before_deletion(
     } else {
         names
     };
-    let selection = source.selection(&selector_for(targets), RequestedPoint::Newest)?;
+    let selection = select(targets)?;
     let selects = |key: &[u8], value: &[u8]| {
         let Some(object) = selection.selects(key) else {
             return AccidentalDeletionVerdict::No;
@@ -141,10 +143,7 @@ pub(super) fn before_deletion(
     }
     // The objects may exist again because their namespace was restored.
     if let Some(namespace) = objects.namespace.clone() {
-        let namespace = source.selection(
-            &selector_for(vec![format!("namespace/{namespace}")]),
-            RequestedPoint::Newest,
-        )?;
+        let namespace = select(vec![format!("namespace/{namespace}")])?;
         for key in namespace.single_object_keys().unwrap_or_default() {
             if let Some(last) = changes.last_deletion(&key)? {
                 return Ok(last.before.into());

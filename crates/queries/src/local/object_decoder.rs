@@ -22,6 +22,7 @@ const MAX_SEARCH_TIME: Duration = Duration::from_secs(30);
 const KMS: &str = "kms";
 
 /// The control-plane archives that have not been searched for keys yet.
+#[derive(Default)]
 pub(super) struct ArchiveQueue {
     /// The backups that contain the archives.
     pending: VecDeque<PathBuf>,
@@ -43,8 +44,7 @@ impl ArchiveQueue {
         let path = |entry: &RepositoryEntry| repository.root().join(&entry.name);
         Ok(ArchiveQueue {
             pending: distinct.map(path).take(MAX_ARCHIVES).collect(),
-            read: 0,
-            elapsed: Duration::ZERO,
+            ..ArchiveQueue::default()
         })
     }
 
@@ -53,8 +53,7 @@ impl ArchiveQueue {
         let backup = path.is_dir().then(|| path.to_path_buf());
         ArchiveQueue {
             pending: backup.into_iter().collect(),
-            read: 0,
-            elapsed: Duration::ZERO,
+            ..ArchiveQueue::default()
         }
     }
 

@@ -30,18 +30,12 @@ pub(super) fn read(
             .take()
             .filter(|(incarnation, key, _)| is_same(*incarnation, key));
         let last = last.and_then(|(_, _, last)| last);
+        let decoded = current.as_ref().and_then(|current| current.as_ref().ok());
+        let last = last.as_ref();
         if !change.is_before
-            && log.selects([
-                current.as_ref().and_then(|current| current.as_ref().ok()),
-                last.as_ref(),
-            ])
-            && let Some(event) = describe_change(
-                object,
-                change,
-                last.as_ref(),
-                current.as_ref(),
-                query.status,
-            )
+            && log.selects([decoded, last])
+            && let Some(event) =
+                describe_change(object, change, last, current.as_ref(), query.status)
         {
             newest
                 .add(change.incarnation, event)

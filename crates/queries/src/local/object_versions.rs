@@ -140,17 +140,17 @@ fn has_extra_fields(fields: &Value, baseline: &Value) -> bool {
         })
 }
 
+fn managed_fields(object: &Value) -> Option<&Vec<Value>> {
+    object.pointer("/metadata/managedFields")?.as_array()
+}
+
 /// Returns the field manager that made a change, identified by its new `managedFields` entry.
 /// Entries for the `scale` subresource have no time, and a deletion adds no entry.
 fn find_field_manager<'n>(last: Option<&Value>, current: &'n Value) -> Option<&'n str> {
-    let entries = |object: &'n Value| -> Option<&'n Vec<Value>> {
-        object.pointer("/metadata/managedFields")?.as_array()
-    };
     let Some(last) = last else {
         return last_writer(current).map(|(by, _)| by);
     };
-    let old = last.pointer("/metadata/managedFields");
-    let old = old.and_then(Value::as_array);
+    let (old, entries) = (managed_fields(last), managed_fields(current)?);
     let is_new = |entry: &&Value| {
         let Some(old) = old else { return true };
         // Removing a field only shrinks other managers' entries, which does not make them new.
@@ -159,20 +159,14 @@ fn find_field_manager<'n>(last: Option<&Value>, current: &'n Value) -> Option<&'
             .filter(|old_entry| is_same_writer(old_entry, entry));
         before.all(|old_entry| has_extra_fields(&entry["fieldsV1"], &old_entry["fieldsV1"]))
     };
-    let new = entries(current)?.iter().filter(is_new);
-    let time = |entry: &Value| {
-        entry
-            .get("time")
-            .and_then(Value::as_str)
-            .map(str::to_string)
-    };
+    let new = entries.iter().filter(is_new);
+    let time = |entry: &'n Value| entry.get("time").and_then(Value::as_str);
     // An entry without a time counts as the newest.
     let newest = new.max_by_key(|entry| (time(entry).is_none(), time(entry)));
     let replicas = |object: &Value| object.pointer("/spec/replicas").cloned();
     let rescaled = || {
         let scaled = replicas(last) != replicas(current);
-        let mut entries = entries(current)?.iter();
-        entries.find(|entry| scaled && time(entry).is_none())
+        entries.iter().find(|entry| scaled && time(entry).is_none())
     };
     let is_marked = |object: &Value| object.pointer("/metadata/deletionTimestamp").is_some();
     let is_deletion = is_marked(current) && !is_marked(last);

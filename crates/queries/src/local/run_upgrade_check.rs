@@ -48,19 +48,21 @@ impl ScannedObject {
     }
 }
 
+/// An object that cannot be decrypted.
+struct Undecryptable(ObjectIdentity);
+
 struct ObjectScanner<'r> {
     selection: &'r ObjectSelection,
     decoder: &'r ObjectDecoder,
 }
 
 impl ObjectScanner<'_> {
-    /// Returns `None` for a key that is not an object, and fails with the object's name if it
-    /// cannot be decrypted.
+    /// Returns `None` for a key that is not an object.
     fn read(
         &self,
         entry: &PastKeyValue<'_>,
         wants: &dyn Fn(&ObservedObject<'_>) -> bool,
-    ) -> Result<Option<ScannedObject>, String> {
+    ) -> Result<Option<ScannedObject>, Undecryptable> {
         let Some(key) = self.selection.selects(entry.key) else {
             return Ok(None);
         };
@@ -80,7 +82,7 @@ impl ObjectScanner<'_> {
         }
         let Ok(read) = self.decoder.read(entry.key, entry.value, entry.revision) else {
             return match parse_encryption_prefix(entry.value) {
-                Some(_) => Err(display_name(&wire_name(&key))),
+                Some(_) => Err(Undecryptable(key)),
                 None => Ok(None),
             };
         };
@@ -144,7 +146,7 @@ pub fn check_upgrade(
         match scanner.read(&entry, &|observed| check.wants(observed)) {
             Ok(Some(scanned)) => check.observe(&scanned.observed()),
             Ok(None) => {}
-            Err(name) => check.record_unreadable(&name),
+            Err(Undecryptable(key)) => check.record_unreadable(&display_name(&wire_name(&key))),
         }
         ControlFlow::Continue(())
     })?;

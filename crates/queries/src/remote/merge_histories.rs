@@ -23,9 +23,7 @@ pub(super) fn merge(histories: Vec<Vec<ResultLine>>, limit: usize) -> Vec<Result
     let mut events: BTreeMap<(Reverse<(usize, i64)>, String), ObjectChangeEvent> = BTreeMap::new();
     let mut covered = Vec::new();
     let omitted = histories.iter().flatten().filter_map(|line| match line {
-        ResultLine::Reach {
-            left_out: omitted, ..
-        } => Some(*omitted),
+        ResultLine::Reach { left_out, .. } => Some(*left_out),
         _ => None,
     });
     let omitted = omitted.max().unwrap_or_default();
@@ -48,8 +46,8 @@ pub(super) fn merge(histories: Vec<Vec<ResultLine>>, limit: usize) -> Vec<Result
     let gaps = covered.iter().zip(covered.iter().skip(1));
     let gaps = gaps.map(|((_, from), (to, _))| (*from, *to));
     let is_end = |(from, to)| ends.iter().any(|end| from <= end.to && end.from <= to);
-    let gaps: Vec<_> = gaps.filter(|gap| !is_end(*gap)).collect();
-    let gaps = gaps.into_iter().map(|(from, to)| ResultLine::Gap {
+    let gaps = gaps.filter(|gap| !is_end(*gap));
+    let gaps = gaps.map(|(from, to)| ResultLine::Gap {
         from,
         to,
         ended: None,

@@ -6,11 +6,14 @@ use serde_json::Value;
 
 const NAMESPACES: [&str; 3] = ["namespace", "namespaces", "ns"];
 
+fn is_namespace(arg: &ResourceArg) -> bool {
+    NAMESPACES.contains(&arg.kind.to_lowercase().as_str())
+}
+
 /// Expands a selection: a namespace includes its contents, and claims need their volumes.
 pub(super) fn with_dependencies(args: &ObjectSelectorArgs) -> anyhow::Result<ObjectSelectorArgs> {
     let all = parse_resource_args(&args.what).map_err(anyhow::Error::msg)?;
-    let is_namespace = |arg: &&ResourceArg| NAMESPACES.contains(&arg.kind.to_lowercase().as_str());
-    let namespaces = all.iter().filter(is_namespace);
+    let namespaces = all.iter().filter(|arg| is_namespace(arg));
     let namespaces: Vec<_> = namespaces.filter_map(|arg| arg.name.clone()).collect();
     anyhow::ensure!(
         namespaces.len() < 2 && (namespaces.is_empty() || all.len() == 1),
@@ -47,8 +50,7 @@ pub(super) fn with_dependencies(args: &ObjectSelectorArgs) -> anyhow::Result<Obj
 
 pub(super) fn selected_namespace(args: &ObjectSelectorArgs) -> Option<String> {
     let mut all = parse_resource_args(&args.what).ok()?.into_iter();
-    let namespace = all.find(|arg| NAMESPACES.contains(&arg.kind.to_lowercase().as_str()));
-    namespace?.name
+    all.find(is_namespace)?.name
 }
 
 /// Returns whether the selection names kinds or objects rather than a whole namespace.
@@ -60,10 +62,9 @@ pub(super) fn is_partial_selection(args: &ObjectSelectorArgs) -> bool {
 
 pub(super) fn named_volumes(args: &ObjectSelectorArgs) -> Vec<String> {
     const KINDS: [&str; 3] = ["pv", "persistentvolume", "persistentvolumes"];
-    let all = parse_resource_args(&args.what)
-        .unwrap_or_default()
-        .into_iter();
-    let volumes = all.filter(|arg| KINDS.contains(&arg.kind.to_lowercase().as_str()));
+    let all = parse_resource_args(&args.what).unwrap_or_default();
+    let is_volume = |arg: &ResourceArg| KINDS.contains(&arg.kind.to_lowercase().as_str());
+    let volumes = all.into_iter().filter(is_volume);
     volumes.filter_map(|arg| arg.name).collect()
 }
 
@@ -81,10 +82,8 @@ pub(super) fn split_by_name(args: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs
 }
 
 pub(super) fn missing_names(args: &ObjectSelectorArgs, past: &[Value]) -> Vec<String> {
-    let all = parse_resource_args(&args.what)
-        .unwrap_or_default()
-        .into_iter();
-    let missing = all.filter_map(|arg| {
+    let all = parse_resource_args(&args.what).unwrap_or_default();
+    let missing = all.into_iter().filter_map(|arg| {
         let name = arg.name?;
         let exists = past
             .iter()
