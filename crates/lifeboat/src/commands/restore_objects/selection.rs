@@ -56,7 +56,7 @@ pub(super) fn selected_namespace(args: &ObjectSelectorArgs) -> Option<String> {
 /// Returns whether the selection names kinds or objects rather than a whole namespace.
 pub(super) fn is_partial_selection(args: &ObjectSelectorArgs) -> bool {
     let all = parse_resource_args(&args.what).unwrap_or_default();
-    let is_wide = |arg: &ResourceArg| arg.kind == ALL || NAMESPACES.contains(&arg.kind.as_str());
+    let is_wide = |arg: &ResourceArg| arg.kind == ALL || is_namespace(arg);
     !all.iter().any(is_wide)
 }
 
@@ -105,6 +105,14 @@ mod tests {
             all_namespaces: false,
             selector: None,
         }
+    }
+
+    #[test]
+    fn namespace_is_recognized_in_any_case() {
+        for namespace in ["ns/shop", "namespace/shop", "Namespace/shop"] {
+            assert!(!is_partial_selection(&which(&[namespace])), "{namespace}");
+        }
+        assert!(is_partial_selection(&which(&["Secret/db"])));
     }
 
     #[test]
