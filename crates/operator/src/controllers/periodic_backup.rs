@@ -8,11 +8,9 @@ use crate::context::{Context, ExtraStatusFields};
 use crate::options::PERIODIC_BACKUP as NAME;
 use crate::workloads::cron_job::{cron_job, cron_job_name};
 use crate::workloads::daemon_set::{daemon_set, daemon_set_name};
-use cluster_api::annotations::placement::{
-    PlacementAnnotations, SERVERS, STORAGE, STORAGE_CLASS, ServerDeploymentMode, VOLUME_SIZE,
-};
+use cluster_api::annotations::placement::{PlacementAnnotations, ServerDeploymentMode};
 use cluster_api::annotations::tiered_retention::{
-    KEEP_DAILY, KEEP_HOURLY, parse_tiered_retention, tiered_retention_from_flags,
+    parse_tiered_retention, tiered_retention_from_flags,
 };
 use cluster_api::annotations::{
     excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
@@ -94,16 +92,8 @@ fn inputs(cache: &Cache) -> BTreeSet<String> {
         add("CronJob", cron_job.meta());
     }
     for backup in cache.backups.state() {
-        let annotations = [
-            SERVERS,
-            STORAGE,
-            STORAGE_CLASS,
-            VOLUME_SIZE,
-            KEEP_HOURLY,
-            KEEP_DAILY,
-        ];
-        let values = annotations.map(|key| backup.annotations().get(key).cloned());
-        inputs.insert(format!("annotations {:?} {values:?}", backup.name_any()));
+        let (name, annotations) = (backup.name_any(), backup.annotations());
+        inputs.insert(format!("annotations {name} {annotations:?}"));
     }
     for pvc in cache.pvcs.state() {
         inputs.insert(format!("PVC {}", pvc.name_any()));

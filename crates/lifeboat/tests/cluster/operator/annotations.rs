@@ -526,3 +526,24 @@ fn invalid_annotation_is_reported_and_backups_continue() {
         });
     }
 }
+
+#[test]
+fn invalid_annotation_is_reported_before_the_next_scheduled_backup() {
+    let Some(cluster) = cluster(1, None) else {
+        return;
+    };
+    let _operator = Operator::start(&cluster, "a", &[]);
+    edit(&cluster, r#"{"schedule":"@yearly"}"#);
+    let wait_for_degraded = |expected| {
+        wait_until("the condition", || {
+            (degraded(&cluster, "default")?.0 == expected).then_some(())
+        });
+    };
+    wait_for_degraded(false);
+    for key in ["source", "defragment-between"] {
+        annotate(&cluster, &[&format!("lifeboat.etcd.io/{key}=nonsense")]);
+        wait_for_degraded(true);
+        annotate(&cluster, &[&format!("lifeboat.etcd.io/{key}-")]);
+        wait_for_degraded(false);
+    }
+}
