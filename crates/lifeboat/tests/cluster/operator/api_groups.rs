@@ -199,7 +199,16 @@ fn resources_move_between_groups_while_backups_continue() {
     // A request that runs during the move completes.
     let requesting = std::thread::scope(|scope| {
         let requesting = scope.spawn(|| run_as_admin(&cluster, &["request-backup"]));
-        std::thread::sleep(std::time::Duration::from_millis(300));
+        wait_until("the request to be created", || {
+            let requests = get(&cluster, &[OLD_REQUESTS])?;
+            let mut requests = requests["items"].as_array()?.iter();
+            let earlier = before[1]["items"].as_array()?;
+            let is_new = |request: &Value| {
+                let uid = &request["metadata"]["uid"];
+                earlier.iter().all(|old| old["metadata"]["uid"] != *uid)
+            };
+            (requests.any(is_new) || requesting.is_finished()).then_some(())
+        });
         let moved = done(run_as_admin(&cluster, &["move-resources", "--yes"]));
         assert!(moved.contains("are in lifeboat.etcd.io"), "{moved}");
         requesting.join().unwrap()

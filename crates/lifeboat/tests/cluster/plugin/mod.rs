@@ -421,15 +421,10 @@ fn export_delivers_a_verified_backup_or_nothing() {
     assert!(whole.status.success(), "{}", told(&whole));
     let mut takes = started.elapsed();
     std::fs::remove_dir_all(interrupted.join(&large)).unwrap();
-    let mut heard = 0;
-    for part in (1..10).chain(1..10) {
-        let export = start();
-        std::thread::sleep(takes * part / 10);
+    let interrupt = |export: std::process::Child, when: &str| {
         node::signal("-INT", &export.id().to_string());
         let output = export.wait_with_output().unwrap();
         if output.status.success() {
-            // This export was faster than the first, so shorten the estimate.
-            takes = takes * part / 10;
             std::fs::remove_dir_all(interrupted.join(&large)).unwrap();
         } else if output.status.code() == Some(1) {
             let told = told(&output);
@@ -437,11 +432,29 @@ fn export_delivers_a_verified_backup_or_nothing() {
                 told.contains("interrupted; the partial download was removed"),
                 "{told}"
             );
-            heard += 1;
         }
-        assert_eq!(count(&interrupted), 0, "after {part} tenths");
+        assert_eq!(count(&interrupted), 0, "{when}");
+        output.status
+    };
+    // These delays only spread the signals over the export. Any of them may miss it.
+    for part in (1..10).chain(1..10) {
+        let export = start();
+        std::thread::sleep(takes * part / 10);
+        if interrupt(export, &format!("after {part} tenths")).success() {
+            // This export was faster than the first, so shorten the estimate.
+            takes = takes * part / 10;
+        }
     }
-    assert!(heard > 2, "{heard} of 18 were heard in time");
+    // Interrupt three exports that have started to write. Repeat any that finishes first.
+    for _ in 0..3 {
+        wait_until("an export that is interrupted while it writes", || {
+            let export = start();
+            wait_until("the partial download", || {
+                (count(&interrupted) > 0).then_some(())
+            });
+            (interrupt(export, "while writing").code() == Some(1)).then_some(())
+        });
+    }
 
     // Export over a slow connection that breaks never, once, or on every attempt.
     for (cuts, whole) in [(0, true), (1, true), (2, false)] {

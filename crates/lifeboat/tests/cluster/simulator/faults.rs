@@ -129,8 +129,12 @@ fn watches_expire_and_writes_conflict() {
     // An update based on an earlier read conflicts with that writer.
     let read = cluster.kubectl_ok(&["get", "configmap", "contested", "-o", "json"]);
     let path = cluster.dir().join("read.json");
-    std::fs::write(&path, read).unwrap();
-    std::thread::sleep(Duration::from_millis(100));
+    std::fs::write(&path, &read).unwrap();
+    let read: serde_json::Value = serde_json::from_str(&read).unwrap();
+    wait_until("a write after the read", || {
+        let now = cluster.get(&["configmap", "contested"])?;
+        (now["metadata"]["resourceVersion"] != read["metadata"]["resourceVersion"]).then_some(())
+    });
     let replaced = told(&cluster.kubectl(&["replace", "-f", path.to_str().unwrap()]));
     assert!(
         replaced.contains("the object has been modified"),

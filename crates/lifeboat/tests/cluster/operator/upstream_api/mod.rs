@@ -99,6 +99,13 @@ fn incompatible_etcdbackup_crd_falls_back_to_jobs() {
         "{message}"
     );
 
+    // The freshness controller writes its conditions independently of the ones above.
+    wait_until("the freshness of both Backups", || {
+        condition(&cluster, &["backup", "weekly"], "Degraded")?;
+        let (_, reason, _) = condition(&cluster, &["backup", "default"], "Degraded")?;
+        (reason == "AsExpected").then_some(())
+    });
+
     // The operator does not keep retrying, and reports the problem once.
     std::thread::sleep(Duration::from_secs(2));
     let before = writes(&cluster);
