@@ -33,22 +33,17 @@ fn pass_the_old_revision(story: &mut ClusterScenario) {
 }
 
 #[test]
-fn objects_from_before_a_restore_by_etcdutl_are_shown_as_they_were() {
+fn state_before_a_restore_by_etcdutl_is_shown_and_restored_as_it_was() {
     let Some((mut story, before)) = restored_by_etcdutl(None) else {
         return;
     };
+    let twice = story.truth.now().revision + 1;
     pass_the_old_revision(&mut story);
     story.ask_get(before);
-    story.end();
-}
-
-#[test]
-fn a_time_before_a_restore_by_etcdutl_is_restored_as_it_was() {
-    let Some((mut story, before)) = restored_by_etcdutl(None) else {
-        return;
-    };
-    pass_the_old_revision(&mut story);
     story.ask_restore_to(before);
+    // A revision that occurred in both incarnations is not restored silently.
+    story.ask_restore_to_revision(twice);
+    story.ask_restore_to_revision(twice + 1);
     story.end();
 }
 
@@ -109,19 +104,11 @@ fn restored_by_lifeboat(flags: &[&str]) -> Option<(ClusterScenario, Timestamp)> 
 }
 
 #[test]
-fn objects_from_before_our_own_restore_are_shown_as_they_were() {
+fn state_before_our_own_restore_is_shown_and_restored_as_it_was() {
     let Some((mut story, before)) = restored_by_lifeboat(&["--bump-revision", "auto"]) else {
         return;
     };
     story.ask_get(before);
-    story.end();
-}
-
-#[test]
-fn a_time_before_our_own_restore_is_restored_as_it_was() {
-    let Some((mut story, before)) = restored_by_lifeboat(&["--bump-revision", "auto"]) else {
-        return;
-    };
     story.ask_restore_to(before);
     story.end();
 }
@@ -198,18 +185,6 @@ fn latest_follows_a_restore_from_before_a_revision_bump() {
         story.later(DAY);
     }
     story.ask_restore_latest();
-    story.end();
-}
-
-#[test]
-fn revision_in_two_incarnations_is_not_restored_silently() {
-    let Some((mut story, _)) = restored_by_etcdutl(None) else {
-        return;
-    };
-    let twice = story.truth.now().revision + 1;
-    pass_the_old_revision(&mut story);
-    story.ask_restore_to_revision(twice);
-    story.ask_restore_to_revision(twice + 1);
     story.end();
 }
 
@@ -313,19 +288,11 @@ fn with_reverted_data_dir() -> Option<(ClusterScenario, Timestamp, String)> {
 }
 
 #[test]
-fn get_shows_objects_from_before_a_data_dir_revert() {
+fn state_before_a_data_dir_revert_is_shown_and_restored_as_it_was() {
     let Some((mut story, before, _)) = with_reverted_data_dir() else {
         return;
     };
     story.ask_get(before);
-    story.end();
-}
-
-#[test]
-fn time_before_a_data_dir_revert_is_restorable() {
-    let Some((mut story, before, _)) = with_reverted_data_dir() else {
-        return;
-    };
     story.ask_restore_to(before);
     story.ask_restore_latest();
     story.end();

@@ -107,18 +107,15 @@ fn metrics_report_backups_taken_and_retained() {
 }
 
 #[test]
-fn server_is_not_ready_without_a_verified_backup() {
+fn server_with_an_unreachable_member_continues_but_is_not_ready() {
     let Some(binaries) = require_default() else {
         return;
     };
     let mut server = TestEtcd::start(&binaries);
     server.stop();
     let dir = TempDir::new().unwrap();
-    let mut agent = BackupServerProcess::start(
-        &server,
-        &dir.path().join("backups"),
-        &["--schedule", "@every 2s"],
-    );
+    let repository = dir.path().join("backups");
+    let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 2s"]);
     agent.wait_for("failures=1");
     let (status, reason) = agent.get("/readyz");
     assert_eq!(status, 503);
@@ -132,7 +129,17 @@ fn server_is_not_ready_without_a_verified_backup() {
     assert_eq!(value(&metrics, never), Some(0.0));
     let failed = "etcd_lifeboat_failures_total{reason=\"member\"}";
     assert!(value(&metrics, failed).unwrap() >= 1.0, "{metrics}");
+    let log = agent.wait_for("failures=2");
+    assert!(
+        log.contains("cannot connect to") && log.contains("refused"),
+        "{log}"
+    );
     assert_eq!(agent.terminate(), Some(0));
+    assert_eq!(names(&repository, "backup"), [""; 0]);
+    // The failed runs left nothing that blocks a backup of a reachable member.
+    let reachable = TestEtcd::start(&binaries);
+    let output = backup_once(&reachable, &repository, &[]);
+    assert!(output.status.success(), "{}", told(&output));
 }
 
 #[test]

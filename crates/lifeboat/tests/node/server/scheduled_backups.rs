@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_default;
-use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
+use test_support::etcd_server::TestEtcd;
 
 #[test]
 fn server_retains_three_backups_and_exits_promptly_on_sigterm() {
@@ -107,33 +107,6 @@ fn clock_jumps_neither_stop_nor_duplicate_backups() {
     by_name.sort();
     by_name.reverse();
     assert_eq!(order, by_name);
-}
-
-#[test]
-fn unreachable_member_is_logged_and_the_server_continues() {
-    let Some(binaries) = require_default() else {
-        return;
-    };
-    let server = TestEtcd::start(&binaries);
-    let nobody = TestEtcdOptions {
-        flags: Vec::new(),
-        ..TestEtcdOptions::default()
-    };
-    let mut other = TestEtcd::start_with(&binaries, &nobody);
-    other.stop();
-    let dir = TempDir::new().unwrap();
-    let repository = dir.path().join("backups");
-    let mut agent = BackupServerProcess::start(&other, &repository, &["--schedule", "@every 2s"]);
-    let log = agent.wait_for("failures=2");
-    assert!(
-        log.contains("cannot connect to") && log.contains("refused"),
-        "{log}"
-    );
-    assert_eq!(agent.terminate(), Some(0));
-    assert_eq!(names(&repository, "backup"), [""; 0]);
-    // With a member there it works at once.
-    let output = backup_once(&server, &repository, &[]);
-    assert!(output.status.success(), "{}", told(&output));
 }
 
 #[test]
