@@ -349,6 +349,25 @@ impl TestEtcd {
         self.place.data_dir().join("member/snap/db")
     }
 
+    /// Writes a key and waits until etcd, which batches its writes, next commits to its database.
+    pub fn put_and_wait_for_commit(&self, key: &[u8], value: &[u8]) {
+        use std::os::unix::fs::FileExt;
+        // Each commit rewrites one of the two meta pages, which hold the transaction ID.
+        let meta_pages = || {
+            let mut pages = [0; 2 * 4096];
+            let db = std::fs::File::open(self.db()).unwrap();
+            db.read_exact_at(&mut pages, 0).unwrap();
+            pages
+        };
+        let before = meta_pages();
+        self.client().put(key, value);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while meta_pages() == before {
+            assert!(Instant::now() < deadline, "etcd did not commit");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     pub fn pid(&self) -> u32 {
         self.child.id()
     }

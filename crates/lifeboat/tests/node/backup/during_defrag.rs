@@ -5,6 +5,7 @@ use crate::support::node::{
 };
 use rstest::rstest;
 use serde_json::Value;
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -58,14 +59,19 @@ fn a_backup_begins_after_the_defragmentation_and_has_everything() {
             defragmenting.join().unwrap();
         }
         let mut backup = start_backup(&server, dir.path(), "stream");
+        let mut stderr = BufReader::new(backup.stderr.take().unwrap());
+        let mut log = String::new();
+        while !log.contains("etcd is defragmenting its database") {
+            assert_ne!(stderr.read_line(&mut log).unwrap(), 0, "{log}");
+        }
+        // The backup keeps waiting instead of timing out.
         std::thread::sleep(Duration::from_secs(4));
         assert!(is_defragmenting(&server));
         assert!(backup.try_wait().unwrap().is_none());
         server.signal("-CONT");
         let output = backup.wait_with_output().unwrap();
-        let log = told(&output);
+        stderr.read_to_string(&mut log).unwrap();
         assert!(output.status.success(), "{log}");
-        assert!(log.contains("etcd is defragmenting its database"), "{log}");
         let record: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(record["linearized"], true, "{record}");
         assert_eq!(record["warnings"], Value::Null, "{record}");

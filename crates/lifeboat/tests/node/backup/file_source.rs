@@ -10,7 +10,6 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::{EtcdMinorVersion, require_default};
 use test_support::etcd_server::{PreparedMember, TestEtcd};
@@ -217,8 +216,7 @@ fn a_file_on_which_the_member_does_not_work_is_refused() {
     std::fs::create_dir_all(old.join("member/snap")).unwrap();
     std::fs::copy(server.db(), old.join("member/snap/db")).unwrap();
     for _ in 0..3 {
-        server.client().put(b"key", b"value");
-        std::thread::sleep(Duration::from_millis(200));
+        server.put_and_wait_for_commit(b"key", b"value");
     }
     for data_dir in [old, other.data_dir()] {
         let flags = ["--source", "file", "--data-dir", text(&data_dir)];

@@ -522,8 +522,7 @@ fn unused_ranges_of_a_database_are_not_copied() {
     client.compact(revision(&server));
     // The pages are free once the member has written its database twice.
     for number in 0..3u32 {
-        client.put(b"last", &number.to_le_bytes());
-        std::thread::sleep(Duration::from_millis(300));
+        server.put_and_wait_for_commit(b"last", &number.to_le_bytes());
     }
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
