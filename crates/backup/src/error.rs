@@ -10,7 +10,7 @@ use repository::directory::RepositoryError;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use text::size::mib;
+use text::display::mib;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

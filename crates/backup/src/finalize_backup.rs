@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::Instant;
-use text::hex::hex;
+use text::display::hex;
 
 /// The file paths of a backup in progress. They are owned so that they can move to other threads.
 #[derive(Clone)]

@@ -10,6 +10,7 @@ use etcd_client::{ConnectionConfig, MemberListEntry, MemberStatus};
 use etcd_file::raft::has_v2_data;
 use policy::metadata::{BackupMetadata, V2_DATA_NOTE};
 use repository::logbook::file::Logbook;
+use restore::SNAP_DIR;
 use std::path::{Path, PathBuf};
 use tokio::task::JoinHandle;
 
@@ -57,7 +58,6 @@ impl MetadataQueries {
     }
 }
 
-const SNAP_DIR: &str = "member/snap";
 /// Membership alone takes a few KiB, so a larger Raft snapshot must contain v2 data.
 const MAX_RAFT_SNAPSHOT_BYTES: u64 = 8 << 20;
 

@@ -25,7 +25,7 @@ use policy::retention::tiers::RetentionConfig;
 use repository::directory::{LockedRepository, Repository, StagingDir};
 use repository::logbook::file::Logbook;
 use repository::prune::{prune, prune_flawed};
-use restore::data_dir_lock::DB_FILE;
+use restore::DB_FILE;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

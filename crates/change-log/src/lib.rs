@@ -3,14 +3,6 @@
 //! etcd keeps each version of a key until it is compacted, which the API server does every five
 //! minutes, so reading the newest changes often enough captures the complete history. This crate
 //! implements the format (see `docs/reference/backup-format.md`); callers open the files.
-//!
-//! - [`SourceDatabase`], [`IngestStart`]: ingest the newest changes of a database.
-//! - [`WatchBatch`], [`WatchContinuityCheck`]: ingest the same changes from a watch.
-//! - [`key_index`]: finds the record that a change replaced.
-//! - [`Segment`], [`merge`]: read and merge the files of the log.
-//! - [`LogHistory`]: queries the versions of keys.
-//! - [`RollForwardChanges`], [`covered_until`]: roll a database forward to a later revision.
-//! - [`compaction`], [`RollingDiskBudget`]: decide what to merge, thin and remove, and the disk budget.
 
 mod change_batch;
 pub mod compaction;

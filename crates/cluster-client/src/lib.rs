@@ -2,7 +2,6 @@
 //! backup server and the kubectl plugin.
 
 pub mod api_group;
-pub mod backup_request_result;
 pub mod cluster_info;
 pub mod connect;
 pub mod crd_compatibility;

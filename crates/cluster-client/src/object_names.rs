@@ -99,7 +99,7 @@ pub fn dotless_name(prefix: &str, name: &str, chars: usize) -> String {
 
 /// Returns a prefix of `name` followed by a hash of `hash_input`.
 fn with_hash_suffix(name: &str, hash_input: &str, chars: usize) -> String {
-    let mut hash = text::hex::hex(digest(&SHA256, hash_input.as_bytes()).as_ref());
+    let mut hash = text::display::hex(digest(&SHA256, hash_input.as_bytes()).as_ref());
     hash.truncate(HASH_CHARS);
     let end = chars.saturating_sub(HASH_CHARS + 1).min(name.len());
     // Object names are ASCII.

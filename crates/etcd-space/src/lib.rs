@@ -24,5 +24,5 @@ pub use defrag_member::DefragOutcome;
 pub use error::SpaceError;
 pub use inspect::{LocalEtcdSettings, inspect_cluster};
 pub use reclaim::{ReclaimOptions, reclaim_space};
-pub use safety_backup::{back_up_before_deletion, measure_live_data, newest_cluster_backup};
+pub use safety_backup::{back_up_before_deletion, newest_cluster_backup};
 pub use wait_until_ready::inspect_when_running;

@@ -12,7 +12,7 @@ use platform::Platform;
 use platform::control_plane::LocalApiServerConfig;
 use std::path::Path;
 use std::time::Duration;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use text::escape::one_line;
 use tokio::time::error::Elapsed;
 

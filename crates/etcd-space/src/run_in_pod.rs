@@ -6,7 +6,7 @@ use cluster_client::pods::exec::{self, ExecError, ExecOutput};
 use kube::Client;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 
 /// Allows time to read a large backup.
 const INSPECT_IDLE_TIMEOUT: Duration = Duration::from_secs(300);

@@ -97,7 +97,7 @@ fn is_current(record: &BackupMetadata, cluster: &ClusterSpaceUsage) -> bool {
 
 /// Measures the live data in a backup, or returns `None` if it cannot be read.
 #[must_use]
-pub fn measure_live_data(
+fn measure_live_data(
     backup: &Path,
     record: &BackupMetadata,
     cluster: &ClusterSpaceUsage,

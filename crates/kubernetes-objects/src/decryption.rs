@@ -2,7 +2,7 @@
 //! `pkg/storage/value/encrypt`). KMS providers are not supported.
 
 use crate::null_as_default;
-use crate::object_kind::PROTOBUF;
+use crate::read_object_fields::PROTOBUF;
 use crate::stored::parse_encryption_prefix;
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockModeDecrypt, KeyIvInit, StreamCipher};

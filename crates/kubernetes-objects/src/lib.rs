@@ -8,7 +8,6 @@ pub mod jsonpath;
 mod label_selector;
 mod loss_ranking;
 mod object_key;
-mod object_kind;
 pub mod object_selection;
 mod post_restore_review;
 mod read_object_fields;
@@ -24,11 +23,10 @@ pub use loss_ranking::{describe_loss, is_user_change, loss_rank};
 pub use object_key::{
     ObjectIdentity, cluster_namespace_key, cluster_namespace_keys, parse_object_key,
 };
-pub use object_kind::{kind_label, parse_type_meta};
 pub use post_restore_review::{PostRestoreConcern, PostRestoreReview, ReviewObjectKey};
 pub use read_object_fields::{
-    NODE_LEASE_PREFIXES, created_at, is_terminating, last_writer, node_addresses, object_uid,
-    renewed_at_s, volume_handle, written_at, written_by,
+    NODE_LEASE_PREFIXES, created_at, is_terminating, kind_label, last_writer, node_addresses,
+    object_uid, parse_type_meta, renewed_at_s, volume_handle, written_at, written_by,
 };
 pub use resource_types::{ResourceType, built_in_resources, kubectl_name};
 pub use volume_attachments::{VolumeAttachment, volume_attachments};

@@ -1,8 +1,5 @@
 //! Plans the restore of deleted or changed Kubernetes objects: which objects to restore, with which
 //! edits, and in what order. With the feature `kubernetes`, it also applies and undoes plans.
-//!
-//! - [`plan`]: builds a plan without I/O.
-//! - `cluster`: validates, applies and undoes a plan through the API server.
 
 #[cfg(feature = "kubernetes")]
 pub mod cluster;

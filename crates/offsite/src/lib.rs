@@ -3,12 +3,6 @@
 //! Only changed pages are uploaded. Each object is encrypted and written once, and its name says
 //! how long it is needed. Nodes therefore need no permission to delete or modify anything, and
 //! there is no index to maintain.
-//!
-//! - [`mod@format`]: object names, manifests and retention (`docs/reference/offsite-format.md`).
-//! - [`store`], [`encryption`], [`signing`]: storage backends, encryption and signatures.
-//! - [`upload`], [`download`], [`prune`]: transfer and remove backups.
-//! - [`catalog`], [`select`]: list backups, and resolve `latest` across cluster histories.
-//! - [`bucket`], [`lifecycle_rules`]: test a bucket, and generate its policies and rules.
 
 pub mod bucket;
 pub mod catalog;
@@ -26,6 +20,5 @@ pub mod store;
 pub mod upload;
 pub mod upload_error;
 mod upload_state;
-mod uploaded_pack;
 
 pub use upload_state::LastUpload;

@@ -8,7 +8,7 @@ use ring::rand::SystemRandom;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use std::io;
 use std::path::Path;
-use text::hex::hex;
+use text::display::hex;
 
 const FILE: &str = "signing-key";
 const MAX_BYTES: u64 = 4096;

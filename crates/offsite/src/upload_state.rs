@@ -9,8 +9,8 @@ use crate::format::{
     PackReferences, ReferencedPack, UNIT_BYTES, UploadLineage, UploadLineageId, truncate_sha256,
 };
 use crate::lifecycle_rules::PrematureExpiryRule;
+use crate::pack_listing::StoredPack;
 use crate::store::ObjectLockMode;
-use crate::uploaded_pack::StoredPack;
 use disk::durable_file;
 use disk::regular_file::{RegularFile, read_small};
 use jiff::Timestamp;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
-use text::hex::hex;
+use text::display::hex;
 
 const FILE: &str = "state.json";
 const VERSION: u32 = 1;

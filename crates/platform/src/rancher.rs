@@ -16,7 +16,7 @@ use crate::node_files::{NodeFiles, parent, parse_yaml};
 use crate::systemd_unit::{SystemdUnit, expand_command_line, last_value};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
-use text::hex::hex;
+use text::display::hex;
 use text::shell::ShellCommand;
 
 struct Distribution {

@@ -8,7 +8,7 @@ use kubernetes_objects::encryption_config::EncryptedResources;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use text::hex::hex;
+use text::display::hex;
 
 /// The metadata format version that etcd-lifeboat writes.
 pub const VERSION: u32 = 2;

@@ -1,12 +1,8 @@
 //! Answers queries about the past state of a cluster: `get`, `history`, `diff`, `top` and
 //! `upgrade-check`.
 //!
-//! - [`ClusterHistory`]: the queries. Results go to a [`ResultLineSink`], and warnings to a
-//!   [`WarningHandler`].
-//! - [`local`]: reads a backup directory or one snapshot.
-//! - `remote` (feature `kubernetes`): runs the same queries in the pods of backup servers.
-//! - [`result_line`]: the results, which are also the wire format between the two.
-//! - [`raw_keys`]: queries for plain etcd keys.
+//! [`local`] and `remote` both implement [`ClusterHistory`], which sends results to a
+//! [`ResultLineSink`] and warnings to a [`WarningHandler`]. [`result_line`] is their wire format.
 
 mod error;
 pub mod local;
@@ -15,11 +11,9 @@ pub mod raw_keys;
 #[cfg(feature = "kubernetes")]
 pub mod remote;
 pub mod result_line;
-mod warning;
 
 pub use error::QueryError;
 pub use query::{
     BEFORE_DELETION, ClusterHistory, DiffQuery, GetQuery, LogQuery, ObjectSelector, PointInTime,
-    ResultLineSink,
+    QueryWarning, ResultLineSink, WarningHandler,
 };
-pub use warning::{QueryWarning, WarningHandler};

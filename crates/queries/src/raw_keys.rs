@@ -2,7 +2,7 @@
 
 use crate::error::{QueryError, Result};
 use crate::local::catch_up;
-use crate::warning::{QueryWarning, WarningHandler};
+use crate::query::{QueryWarning, WarningHandler};
 use disk::scratch_file::ScratchDir;
 use etcd_file::external_sort::{ExternalSorter, SortedRecords, descending};
 use jiff::Timestamp;
@@ -14,7 +14,7 @@ use state_view::{
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use text::time::format_local;
+use text::display::format_local;
 
 pub struct KeyRange {
     pub start: Vec<u8>,

@@ -1,7 +1,7 @@
 //! Checks whether a backup is compatible with the node on which it will be restored.
 
 use kubernetes_objects::encryption_config::EncryptedResources;
-use policy::quota::usage::{DEFAULT_QUOTA_BYTES, is_nearly_full};
+use policy::quota::{DEFAULT_QUOTA_BYTES, is_nearly_full};
 use text::shell::ShellCommand;
 
 /// A certificate or key file that identifies a cluster.

@@ -6,17 +6,9 @@
 //!
 //! A restored cluster is isolated from the old one: its token is derived from the restored data,
 //! and its revision is bumped past any that clients may have seen.
-//!
-//! - `select_snapshot`, `source`, [`recovery_options`]: choose and open what to restore.
-//! - `plan`, [`new_cluster`]: decide the members, token and revision without changing anything.
-//! - `build_data_dir`, `metadata_and_cleanup`: build the directory and clean up after interruptions.
-//! - `point_in_time`, `wal_replay`: apply the change log or a WAL.
-//! - `write_snapshot`: writes a snapshot for other tools to restore.
-//! - `diff`: shows what a restore would change.
 
 mod build_data_dir;
 mod copy_database;
-pub mod data_dir_lock;
 mod diff;
 mod error;
 pub mod etcd_fatal_log;
@@ -41,14 +33,12 @@ mod wal_files;
 mod wal_replay;
 mod write_snapshot;
 
-pub use etcd_file::keyspace::KeyDifferenceKind;
-pub use etcd_file::membership::StoredMember;
-
 pub use build_data_dir::{RestoreOutcome, restore};
 pub use copy_database::CopyMethod;
-pub use data_dir_lock::is_locked;
-pub use diff::compare::{ChangedKey, DiffKeyState, DiffSide, KeyspaceDiff, WalReplaySummary};
-pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, write_diff_json};
+pub use diff::{
+    ChangedKey, DiffKeyState, DiffSide, DiffSummary, DiffTotals, DiffWriteError, KeyspaceDiff,
+    WalReplaySummary, display_kind, write_diff_json,
+};
 pub use error::RestoreError;
 pub use metadata_and_cleanup::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use plan::{RestorePlan, SourceCheckOptions, plan_restore};
@@ -69,7 +59,7 @@ pub use select_snapshot::{
 };
 pub use settings::{ClusterIdSeed, ObservedRevisionSources, RestoreSettings, random_restore_id};
 pub use source::RestoreSource;
-pub use stopped_member_state::StoppedMemberState;
+pub use stopped_member_state::{DB_FILE, SNAP_DIR, StoppedMemberState, is_locked};
 pub use surviving_member::{SurvivingMemberData, WalReplayedDatabase};
 pub use verify::VerificationMethod;
 pub use write_snapshot::{

@@ -1,7 +1,7 @@
 //! Defines the metadata that a restore leaves behind, and cleans up after interrupted restores.
 
 use super::error::RestoreError;
-use crate::data_dir_lock::is_locked;
+use crate::stopped_member_state::is_locked;
 use disk::durable_file;
 use disk::regular_file::read_small;
 use etcd_file::raft::WalWriter;

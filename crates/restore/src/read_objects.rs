@@ -2,7 +2,7 @@
 //! skipped, because integrity is verified elsewhere.
 
 use super::source::RestoreSource;
-use crate::data_dir_lock::DB_FILE;
+use crate::stopped_member_state::DB_FILE;
 use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use etcd_file::keyspace::{KeyspaceError, newest_values, values_at};

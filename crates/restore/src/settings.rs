@@ -5,6 +5,7 @@ use crate::new_cluster::initial_cluster::InitialCluster;
 use crate::new_cluster::revision_bump::{ObservedRevision, RevisionBump};
 use crate::new_cluster::token::RestoreId;
 use crate::recovery_target::PointInTimeRevision;
+use crate::wal_files::WAL_DIR;
 use disk::random::random_bytes;
 use platform::etcd_version::EtcdVersion;
 use std::io;
@@ -54,8 +55,7 @@ impl RestoreSettings {
             |path: &Path| std::path::absolute(path).map_err(RestoreError::io("find", path));
         let data_dir = absolute(&self.data_dir)?;
         let wal_dir = self.wal_dir.as_deref().map(absolute).transpose()?;
-        // This is etcd's default location.
-        let wal_dir = wal_dir.filter(|dir| *dir != data_dir.join("member/wal"));
+        let wal_dir = wal_dir.filter(|dir| *dir != data_dir.join(WAL_DIR));
         if let Some(dir) = wal_dir.as_ref().filter(|dir| dir.starts_with(&data_dir)) {
             return Err(RestoreError::WalDirInside { path: dir.clone() });
         }

@@ -1,13 +1,19 @@
-//! Inspects a data directory that a restore replaces, to find its member and highest revision.
+//! Inspects a data directory that a restore replaces, to find its member, its highest revision and
+//! whether etcd is still using it.
 
 use super::error::RestoreError;
-use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
 use crate::rewrite_database::read_database_info;
 use crate::wal_files::{WAL_DIR, WalSegmentFiles, WalSummary};
 use disk::regular_file::RegularFile;
 use etcd_file::new_cluster::DatabaseInfo;
 use jiff::Timestamp;
+use std::fs::File;
 use std::path::{Path, PathBuf};
+
+pub const SNAP_DIR: &str = "member/snap";
+
+/// The path of the database, relative to the data directory.
+pub const DB_FILE: &str = "member/snap/db";
 
 /// The state of a stopped member, read from its data directory.
 #[derive(Debug, Clone)]
@@ -105,4 +111,14 @@ fn newest_database(
         .filter(|index| Some(*index) > current.1.consistent_index);
     let received = newer.map(|index| data_dir.join(format!("{SNAP_DIR}/{index:016x}.snap.db")));
     Ok(received.and_then(|path| open(path).ok()).unwrap_or(current))
+}
+
+/// Returns whether a process holds the lock on the database in `data_dir`.
+#[must_use]
+pub fn is_locked(data_dir: &Path) -> bool {
+    let db = File::open(data_dir.join(DB_FILE));
+    db.is_ok_and(|db| {
+        let lock = rustix::fs::flock(&db, rustix::fs::FlockOperation::NonBlockingLockShared);
+        lock == Err(rustix::io::Errno::WOULDBLOCK)
+    })
 }

@@ -12,7 +12,7 @@ use repository::directory::block_hashes::BlockCompareError;
 use serde::Serialize;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
-use text::hex::hex;
+use text::display::hex;
 
 /// The method by which a restore verified its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

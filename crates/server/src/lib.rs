@@ -6,19 +6,16 @@
 //! A panic in the backup server affects only its task: a backup is reported as failed, and a
 //! background task is restarted. The operator, like a CLI command, exits on a panic, so that the
 //! failure is noticed.
-//!
-//! - `main_loop`, `backup_plan`, `run_failure`: take backups on a schedule and retry failed ones.
-//! - `tasks`, `upload`: background work, which `supervisor` restarts after a panic.
-//! - `state`: the state that the main loop and the tasks share.
-//! - `cluster`, `metrics`, `http`: report that state to Kubernetes and Prometheus.
 
+mod backup_metrics;
 mod backup_plan;
 pub mod backup_server;
 #[cfg(feature = "kubernetes")]
 mod cluster;
 mod http;
 mod main_loop;
-mod metrics;
+#[cfg(feature = "kubernetes")]
+mod operator_metrics;
 #[cfg(feature = "kubernetes")]
 pub mod operator_server;
 mod run_failure;

@@ -18,7 +18,7 @@ use futures::FutureExt;
 use jiff::Timestamp;
 use policy::failure_reason::FailureReason;
 use policy::metadata::{Trigger, join_level_names};
-use policy::quota::usage::quota_warning;
+use policy::quota::quota_warning;
 use policy::retention::tiers::RetentionConfig;
 use policy::schedule::cron;
 use policy::schedule::defrag_window::DefragWindow;

@@ -2,7 +2,7 @@
 
 use crate::http::listener;
 use crate::http::secure::{self, MetricsTlsConfig};
-use crate::metrics::operator_metrics::OperatorMetrics;
+use crate::operator_metrics::OperatorMetrics;
 use backup::stop_signal::StopSignal;
 use kube::Client;
 use operator::metrics_state::SharedMetricsState;

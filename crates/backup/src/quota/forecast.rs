@@ -6,7 +6,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::{QuotaForecast, QuotaUsage};
-use policy::quota::usage::is_full;
+use policy::quota::is_full;
 use repository::logbook::Timestamped;
 use repository::logbook::resource_sizes::{ResourceSize, ResourceSizes};
 

@@ -38,7 +38,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use text::hex::hex;
+use text::display::hex;
 use tonic::codegen::Bytes;
 
 /// Enough for both meta pages at the largest page size.

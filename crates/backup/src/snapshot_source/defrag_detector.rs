@@ -2,7 +2,7 @@
 //! requests, and at the end it blocks until all snapshot streams are closed.
 
 use disk::DiskWatchdog;
-use restore::data_dir_lock::DB_FILE;
+use restore::SNAP_DIR;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,9 +21,8 @@ pub(crate) struct DefragmentationDetector {
 
 impl DefragmentationDetector {
     pub(crate) fn new(data_dir: Option<&Path>) -> Self {
-        let db = data_dir.map(|dir| dir.join(DB_FILE));
         DefragmentationDetector {
-            dir: db.and_then(|db| db.parent().map(PathBuf::from)),
+            dir: data_dir.map(|dir| dir.join(SNAP_DIR)),
             disk: DiskWatchdog::default(),
         }
     }

@@ -26,7 +26,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use text::hex::hex;
+use text::display::hex;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tonic::codegen::Bytes;
 

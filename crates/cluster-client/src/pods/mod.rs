@@ -1,5 +1,4 @@
-//! Finds backup server pods ([`server_lookup`]), runs commands in them ([`exec`], [`remote_process`]) and
-//! explains why a pod is not running ([`failure_diagnosis`]).
+//! Finds backup server pods, runs commands in them and explains why a pod is not running.
 
 pub mod backup_hold;
 pub mod exec;

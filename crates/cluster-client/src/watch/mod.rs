@@ -1,7 +1,6 @@
 //! Provides watches that reconnect with a backoff, and the log messages for their failures.
 
 pub mod backup;
-pub mod offsite_target;
 pub mod single_object;
 
 use futures::Stream;

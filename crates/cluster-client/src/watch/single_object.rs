@@ -1,13 +1,15 @@
-//! Watches one object by its name.
+//! Watches one object by its name, such as the default `OffsiteTarget`.
 
 use crate::lenient_decode::MaybeParsed;
 use crate::watch::{named, watch_error_message, watch_objects};
+use cluster_api::offsite_target::{DEFAULT_TARGET, OffsiteTarget, OffsiteTargetSpec};
 use futures::{Stream, StreamExt};
-use kube::Resource;
 use kube::api::Api;
 use kube::runtime::watcher;
+use kube::{Client, Resource};
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
+use std::future::ready;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum WatchedObjectChange<K> {
@@ -73,4 +75,15 @@ fn to_object_change<K>(parsed: MaybeParsed<K>) -> WatchedObjectChange<K> {
         Ok(object) => WatchedObjectChange::Present(object),
         Err(problem) => WatchedObjectChange::Failed(problem),
     }
+}
+
+/// Watches the default `OffsiteTarget`, starting with its current state. A cluster without the CRD
+/// has no target.
+pub fn watch_target(
+    client: Client,
+) -> impl Stream<Item = WatchedObjectChange<OffsiteTargetSpec>> + Send {
+    let updates = watch_one::<OffsiteTarget>(Api::all(client), DEFAULT_TARGET);
+    updates
+        .filter_map(|update| ready(update.change))
+        .map(|change| change.map(|target| target.spec))
 }

@@ -9,7 +9,7 @@
 //! Buckets nested in inline buckets are rejected, because the work per page would be unbounded.
 //! bbolt never writes them.
 
-use super::bucket_header::BucketRoot;
+use super::cursor::BucketRoot;
 use super::freelist::{self, Freelist};
 use super::page::{Element, FLAG_META, Page, PageError};
 use super::page_bitmap::Bitmap;

@@ -1,6 +1,6 @@
 //! Finds the parts of a file that hold only free pages, which bbolt keeps for later reuse.
 
-use super::bucket_header::BucketRoot;
+use super::cursor::BucketRoot;
 use super::meta::PAGE_HEADER_BYTES;
 use super::page::{ELEMENT_BYTES, FLAG_LEAF, Page, PageError, PageHeader};
 use super::page_bitmap::Bitmap;

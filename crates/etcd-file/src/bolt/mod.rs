@@ -5,8 +5,6 @@
 //! meta. Integers use the byte order of the machine that wrote the file (etcd-io/bbolt:
 //! `internal/common/{page,meta,bucket,inode}.go`, `db.go`, `tx_check.go`).
 
-mod bucket_header;
-mod byte_order;
 pub(crate) mod check;
 mod cursor;
 mod free_page_ranges;
@@ -17,12 +15,11 @@ mod page;
 pub(crate) mod page_bitmap;
 mod rewrite;
 
-pub use byte_order::ByteOrder;
 pub use check::{BucketEntry, BucketVisitor, check};
 pub use cursor::{Cursor, CursorError};
 pub use free_page_ranges::{unused_blocks, unused_blocks_sequential};
-pub use meta::{MetaPage, MetaPageError};
-pub use open::{BoltFile, BoltOpenError, MAX_DEPTH, MAX_KEY_BYTES, MAX_PAGES};
+pub use meta::{ByteOrder, MetaPage, MetaPageError};
+pub use open::{BoltFile, BoltOpenError, MAX_DEPTH, MAX_KEY_BYTES};
 pub use page::ElementValue;
 pub use rewrite::{
     BoltRewrite, BoltRewriteOutput, BucketAppender, BucketEntries, PagesToWrite, RewriteError,

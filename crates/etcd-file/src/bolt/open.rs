@@ -14,7 +14,7 @@ pub const MAX_DEPTH: usize = 64;
 
 /// The maximum number of pages that can be checked, which needs an 8 MiB bitmap. With 4 KiB pages
 /// this is 256 GiB, 32 times the largest database that etcd recommends.
-pub const MAX_PAGES: u64 = 1 << 26;
+pub(super) const MAX_PAGES: u64 = 1 << 26;
 
 type ParsedMeta = Result<MetaPage, MetaPageError>;
 
@@ -65,7 +65,7 @@ pub enum BoltOpenError {
         found: u64,
         high_water_mark: u64,
     },
-    /// More pages than [`MAX_PAGES`], the limit that keeps the memory bounded.
+    /// More pages than `MAX_PAGES`, the limit that keeps the memory bounded.
     #[error("the file is too large to check: {high_water_mark} pages, limit {MAX_PAGES}")]
     TooManyPages { high_water_mark: u64 },
 }

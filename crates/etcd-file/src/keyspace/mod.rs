@@ -7,7 +7,6 @@
 mod error;
 mod key_state;
 mod live_keys;
-mod scan_keys;
 mod sorted_keys_file;
 mod value_fingerprints;
 mod value_lookup;
@@ -16,8 +15,7 @@ mod wal_replay;
 pub use error::KeyspaceError;
 pub use key_state::{KeyMetadata, MAX_KEY_BYTES};
 pub use live_keys::{KeyDifference, KeyDifferenceKind, LiveKeys, compare};
-pub use scan_keys::{read, select};
-pub use sorted_keys_file::SortedKeys;
+pub use sorted_keys_file::{SortedKeys, read, select};
 pub use value_fingerprints::{ValueFingerprinter, ValueLabelFn};
 pub use value_lookup::{KeyFilter, RecordsByRevision, map_newest_values, newest_values, values_at};
 pub use wal_replay::{SkippedWalEntries, WalReplayOutcome, replay, replay_up_to};

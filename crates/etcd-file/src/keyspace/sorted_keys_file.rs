@@ -1,12 +1,18 @@
-//! Sorts keys into a scratch file. Blocks have a fixed size and records never span them, which
-//! allows binary search.
+//! Sorts a database's live keys into a scratch file. Blocks have a fixed size and records never
+//! span them, which allows binary search.
 
+use super::error::KeyspaceError;
 use super::key_state::{
     KEY_LENGTH_BYTES, KeyMetadata, MAX_KEY_BYTES, corrupt_scratch_error, encoded_key, is_deleted,
     split_first,
 };
+use crate::bolt::BoltFile;
 use crate::external_sort::ExternalSorter;
-use crate::{FileAccessError, ScratchFileFactory, ScratchStorage};
+use crate::keyspace::value_fingerprints::{PREFIX_BYTES, ValueFingerprinter};
+use crate::mvcc::{decode_record, for_each_record};
+use crate::{
+    FileAccessError, ProgressCallback, ReadAhead, ReadAt, ScratchFileFactory, ScratchStorage,
+};
 
 const BLOCK_BYTES: usize = 2 * MAX_KEY_BYTES;
 const USED_BYTES: usize = 4;
@@ -161,13 +167,13 @@ impl SortedReader<'_> {
 }
 
 /// Builds [`SortedKeys`] from records that arrive in revision order, keeping the newest of each key.
-pub(super) struct KeySorter<'s> {
+struct KeySorter<'s> {
     scratch: &'s dyn ScratchFileFactory,
     sorter: ExternalSorter<'s>,
 }
 
 impl<'s> KeySorter<'s> {
-    pub(super) fn new(scratch: &'s dyn ScratchFileFactory) -> Self {
+    fn new(scratch: &'s dyn ScratchFileFactory) -> Self {
         KeySorter {
             scratch,
             sorter: ExternalSorter::keep_last(scratch),
@@ -175,13 +181,13 @@ impl<'s> KeySorter<'s> {
     }
 
     /// Adds a record, which must be newer than all previous ones.
-    pub(super) fn push(&mut self, state: &KeyMetadata) -> Result<(), FileAccessError> {
+    fn push(&mut self, state: &KeyMetadata) -> Result<(), FileAccessError> {
         let pushed = self.sorter.push(&state.key, &state.encode_numbers());
         pushed.map_err(FileAccessError::scratch)
     }
 
     /// Returns the sorted keys, omitting those whose newest record is a tombstone.
-    pub(super) fn finish(self) -> Result<SortedKeys, FileAccessError> {
+    fn finish(self) -> Result<SortedKeys, FileAccessError> {
         let mut sorted = self.sorter.finish().map_err(FileAccessError::scratch)?;
         let file = self.scratch.create().map_err(FileAccessError::scratch)?;
         let mut keys = SortedWriter {
@@ -198,6 +204,64 @@ impl<'s> KeySorter<'s> {
         }
         Ok(keys.sorted)
     }
+}
+
+/// [`select`] skips longer keys. Kubernetes keys are under 1 KiB.
+const MAX_SELECTED_KEY_BYTES: u64 = 4096;
+
+/// Reads a database's live keys and fingerprints their values.
+pub fn read(
+    database: &dyn ReadAt,
+    fingerprints: &mut ValueFingerprinter,
+    scratch: &dyn ScratchFileFactory,
+    progress: ProgressCallback<'_>,
+) -> Result<SortedKeys, KeyspaceError> {
+    let database = ReadAhead::new(database).map_err(FileAccessError::read(0))?;
+    let bolt = &BoltFile::open(&database)?;
+    let mut sorter = KeySorter::new(scratch);
+    for_each_record(bolt, i64::MAX, progress, |key, _, value| {
+        let record = decode_record(&key, value)?;
+        let found_bytes = record.key.end - record.key.start;
+        if found_bytes > MAX_KEY_BYTES as u64 {
+            return Err(KeyspaceError::LongKey {
+                revision: key.revision,
+                found_bytes,
+            });
+        }
+        let mut state = KeyMetadata::new(value.read_range(record.key.clone())?, key, &record);
+        let (at, end) = (record.value.start, record.value.end);
+        state.fingerprint = fingerprints.fingerprint(value, at, end)?;
+        state.label = fingerprints.intern_label(value.chunk(at, (end - at).min(PREFIX_BYTES))?);
+        Ok::<_, KeyspaceError>(sorter.push(&state)?)
+    })?;
+    Ok(sorter.finish()?)
+}
+
+/// Reads the live keys that match `is_wanted`. Skips values, so it is much faster than
+/// [`read`].
+pub fn select(
+    database: &dyn ReadAt,
+    is_wanted: &dyn Fn(&[u8]) -> bool,
+    scratch: &dyn ScratchFileFactory,
+    progress: ProgressCallback<'_>,
+) -> Result<SortedKeys, KeyspaceError> {
+    let database = ReadAhead::new(database).map_err(FileAccessError::read(0))?;
+    let bolt = &BoltFile::open(&database)?;
+    let mut sorter = KeySorter::new(scratch);
+    for_each_record(bolt, i64::MAX, progress, |record_key, _, value| {
+        let record = decode_record(&record_key, value)?;
+        let key_bytes = record.key.end - record.key.start;
+        if key_bytes > MAX_SELECTED_KEY_BYTES {
+            return Ok::<_, KeyspaceError>(());
+        }
+        let key = value.chunk(record.key.start, key_bytes)?;
+        if !is_wanted(key) {
+            return Ok(());
+        }
+        let state = KeyMetadata::new(key.to_vec(), record_key, &record);
+        Ok(sorter.push(&state)?)
+    })?;
+    Ok(sorter.finish()?)
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! `server/storage/schema`, `server/storage/mvcc`).
 
 pub mod bucket_names;
-mod capture_key_values;
 mod content_check;
 mod hash_kv;
 mod key_history_check;
@@ -14,11 +13,10 @@ mod revision;
 mod revision_gaps;
 pub(crate) mod startup_checks;
 
-pub use capture_key_values::CapturedKeyValues;
 pub use content_check::{ContentChecker, ContentSummary};
 pub use hash_kv::{HashKvError, hash_kv};
 pub(crate) use key_tracker::{KeyHash, KeyHasher};
-pub use key_value::{KeyBucketError, KeyValue, KeyValueDecodeError};
+pub use key_value::{CapturedKeyValues, KeyBucketError, KeyValue, KeyValueDecodeError};
 pub(crate) use key_value::{decode_record, for_each_record};
 pub use live_key_sizes::{LiveKeyCallback, for_each_live_key};
 pub use revision::{ParseRevisionError, Revision, RevisionKey};

@@ -2,16 +2,14 @@
 //! `server/storage/wal`, `server/etcdserver/api/snap`; etcd-io/raft: `raftpb/raft.proto`).
 
 mod protobuf;
-mod replayable_requests;
 mod snap_file;
 mod wal_reader;
 mod wal_tail;
 mod wal_writer;
 
-pub use replayable_requests::{changes_data, no_space_alarm_request};
 pub use snap_file::{has_v2_data, snapshot_file};
 pub use wal_reader::{
     WalEnd, WalEntry, WalError, WalRecord, WalRecordError, WalSegment, read_wal, segment_number,
 };
-pub use wal_tail::{WalTail, WalTailProblem};
+pub use wal_tail::{WalTail, WalTailProblem, changes_data, no_space_alarm_request};
 pub use wal_writer::WalWriter;

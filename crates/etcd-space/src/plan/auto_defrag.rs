@@ -8,7 +8,7 @@ use super::preconditions::{ReclaimRefusal, cluster_refusals, predates_patches};
 use super::space_usage::{ClusterSpaceUsage, MemberDbStatus, has_reclaimable_space};
 use super::steps::{DefragPauseEstimate, ReclaimProgress, next_leader};
 use jiff::Timestamp;
-use policy::quota::usage::{DEFAULT_QUOTA_BYTES, is_nearly_full};
+use policy::quota::{DEFAULT_QUOTA_BYTES, is_nearly_full};
 use text::escape::size;
 
 /// Controllers exit if their API server is unresponsive for longer, and with kubeadm each API

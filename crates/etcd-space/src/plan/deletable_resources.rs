@@ -160,7 +160,7 @@ fn kubectl_name(group: &str, plural: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use policy::quota::cleanup_advice::cleanup_advice;
+    use policy::quota::cleanup_advice;
 
     #[test]
     fn accepts_kubectl_and_usage_table_names() {

@@ -8,7 +8,7 @@ use super::steps::{
     DefragPauseEstimate, ReclaimProgress, ReclaimStep, defragments, remaining_steps,
 };
 use platform::Platform;
-use policy::quota::usage::is_full;
+use policy::quota::is_full;
 use text::escape::size;
 use text::shell::ShellCommand;
 

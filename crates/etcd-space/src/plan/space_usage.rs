@@ -2,7 +2,7 @@
 //! possibly from nodes that run another version.
 
 use platform::Platform;
-use policy::quota::usage::{is_full, is_nearly_full};
+use policy::quota::{is_full, is_nearly_full};
 use serde::{Deserialize, Serialize};
 
 /// The minimum share of the file that defragmentation must free to be worthwhile.

@@ -2,7 +2,7 @@
 
 use super::*;
 use platform::Platform;
-use policy::quota::usage::quota_warning;
+use policy::quota::quota_warning;
 
 const MB: u64 = 1_000_000;
 const LIMITS: DefragSafetyLimits = DefragSafetyLimits {

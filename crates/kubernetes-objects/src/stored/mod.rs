@@ -9,7 +9,7 @@ mod type_table;
 pub use error::{EncryptedValuePrefix, ObjectDecodeError};
 pub use protobuf_to_json::UnknownProtobufField;
 
-use crate::object_kind::{ENCRYPTED, PROTOBUF};
+use crate::read_object_fields::{ENCRYPTED, PROTOBUF};
 use custom_json::text;
 use etcd_file::protobuf_wire::{WireValue, all_fields, first_field};
 use protobuf_to_json::Decoder;

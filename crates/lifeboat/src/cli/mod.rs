@@ -3,7 +3,6 @@
 pub(crate) mod async_runtime;
 pub(crate) mod backup_source;
 pub(crate) mod color;
-pub(crate) mod duration;
 pub(crate) mod exit_code;
 pub(crate) mod flags;
 pub(crate) mod help;

@@ -66,7 +66,7 @@ pub(crate) fn note(text: &str) {
 
 /// Formats an error with its causes, skipping any that the message already includes.
 pub(crate) fn with_causes(error: &anyhow::Error) -> String {
-    text::error_chain::with_causes(error.as_ref())
+    text::display::with_causes(error.as_ref())
 }
 
 /// Shortens `text` to `max_chars` characters and an ellipsis.

@@ -12,7 +12,7 @@ use disk::DiskWatchdog;
 use host::sandbox;
 use jiff::Timestamp;
 use policy::metadata::{BackupMetadata, ON_DEMAND, Trigger, is_valid_origin, join_level_names};
-use policy::quota::usage::quota_warning;
+use policy::quota::quota_warning;
 use policy::retention::tiers::RetentionConfig;
 use repository::directory::{DEFAULT_ROOT, Repository, RepositoryError};
 use serde::Serialize;
@@ -54,7 +54,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     retention: RetentionArgs,
     /// How long to wait if another process has locked the backup directory
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::duration::parse, help_heading = None)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::flags::parse_duration, help_heading = None)]
     lock_timeout: Duration,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table", help_heading = None)]

@@ -1,8 +1,7 @@
 //! Implements `etcd-lifeboat diff`.
 
-use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::{RollForwardArgs, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
-use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::commands::objects::object_output;

@@ -5,7 +5,7 @@ use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::Timestamp;
 use policy::metadata::join_level_names;
-use policy::quota::usage::{describe_usage, quota_warning};
+use policy::quota::{describe_usage, quota_warning};
 use repository::change_log::{ChangeLog, ChangeLogCoverage};
 use repository::directory::{DEFAULT_ROOT, LocalOrImported, Repository, RepositoryEntry};
 use repository::status::RepositoryStatus;

@@ -5,10 +5,9 @@ use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
 use anyhow::{anyhow, bail};
-use cluster_client::backup_request_result::BackupRequestResult;
 use cluster_client::node_backup_times::offsite_url;
-use operator::request_backup::via_etcd_backup;
 use operator::request_backup::via_etcd_backup::{BackupRequestOptions, EtcdBackupOwnerJob};
+use operator::request_backup::{BackupRequestResult, via_etcd_backup};
 use std::time::Duration;
 
 /// Create an EtcdBackup and wait for the result
@@ -36,7 +35,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
     /// How long to wait for the backup to finish, including time spent pending
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = crate::cli::duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = crate::cli::flags::parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     cluster: ClusterArgs,

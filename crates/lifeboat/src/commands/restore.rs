@@ -1,9 +1,8 @@
 //! Implements `etcd-lifeboat restore`.
 
 use crate::cli::async_runtime::runtime;
-use crate::cli::backup_source::{ResolvedSource, SourceArgs};
+use crate::cli::backup_source::{ResolvedSource, RollForwardArgs, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
-use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::flags::revision_bump::{BumpArgs, parse_bump};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;

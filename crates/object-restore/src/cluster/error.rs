@@ -5,7 +5,7 @@ use cluster_client::api_error_message;
 use jiff::Timestamp;
 use std::io;
 use std::path::PathBuf;
-use text::time::format_local;
+use text::display::format_local;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectRestoreError {

@@ -5,7 +5,7 @@ use crate::plan::ObjectId;
 use cluster_client::api_error_message;
 use std::fmt;
 use std::path::Path;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use text::escape::one_line;
 use text::shell::ShellCommand;
 

@@ -1,14 +1,74 @@
-//! Generates commands that protect off-site backups from stolen credentials. Performs no I/O.
+//! Assesses what stolen credentials can do to off-site backups, and generates commands that protect
+//! them. Performs no I/O.
 
-use crate::bucket::credential_audit::{CredentialAudit, PermissionTestResult};
 use crate::format::{OffsiteRetention, ROOT, RetentionClass};
 use crate::lifecycle_rules::{expiration_days, rule_name_for};
-use crate::store::{BucketProtocol, StoreUrl};
+use crate::store::{BucketProtocol, StoreError, StoreUrl};
 use ::object_store::path::Path;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use text::manual_steps::ManualStep;
 use text::shell::ShellCommand;
+
+/// The outcome of attempting an operation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PermissionTestResult {
+    Allowed,
+    Denied,
+    /// The request failed for a reason other than permissions.
+    Unknown(String),
+}
+
+impl PermissionTestResult {
+    pub(crate) fn from_result<T>(result: &Result<T, StoreError>) -> Self {
+        match result {
+            Ok(_) => PermissionTestResult::Allowed,
+            Err(StoreError::Refused { .. }) => PermissionTestResult::Denied,
+            Err(error) => PermissionTestResult::Unknown(error.to_string()),
+        }
+    }
+
+    /// An unknown outcome counts as permitted.
+    fn is_refused(&self) -> bool {
+        *self == PermissionTestResult::Denied
+    }
+}
+
+/// The destructive operations that the credentials permit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CredentialAudit {
+    /// An overwrite without `If-None-Match`.
+    pub overwrites: PermissionTestResult,
+    pub removes: PermissionTestResult,
+    /// `None` if the store is not versioned.
+    pub removes_versions: Option<PermissionTestResult>,
+    /// `None` if the store does not support or enforce object locks.
+    pub bypasses_locks: Option<PermissionTestResult>,
+}
+
+/// The worst damage that stolen credentials can cause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StolenCredentialImpact {
+    /// Backups can only be added.
+    None,
+    /// Backups can be deleted or overwritten, but older versions remain recoverable.
+    Hidden,
+    Destroyed,
+}
+
+impl CredentialAudit {
+    #[must_use]
+    pub fn worst_case(&self) -> StolenCredentialImpact {
+        let removes_versions = self.removes_versions.as_ref();
+        let can_only_add = self.overwrites.is_refused() && self.removes.is_refused();
+        match removes_versions.map(PermissionTestResult::is_refused) {
+            Some(false) => StolenCredentialImpact::Destroyed,
+            _ if can_only_add => StolenCredentialImpact::None,
+            Some(true) => StolenCredentialImpact::Hidden,
+            None => StolenCredentialImpact::Destroyed,
+        }
+    }
+}
 
 /// The S3 implementations that need different commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -369,5 +429,45 @@ mod tests {
         let commands = commands("s3://backups", Some("AmazonS3"), &overwrites);
         assert_eq!(commands.len(), 1);
         assert!(commands[0].contains("s3:if-none-match"), "{commands:?}");
+    }
+
+    #[test]
+    fn backups_are_safe_only_if_destruction_is_denied() {
+        use PermissionTestResult::{Allowed, Denied};
+        let unknown = || PermissionTestResult::Unknown("no answer".into());
+        let harm = |overwrites, removes, removes_versions| {
+            let audit = CredentialAudit {
+                overwrites,
+                removes,
+                removes_versions,
+                bypasses_locks: None,
+            };
+            audit.worst_case()
+        };
+        assert_eq!(harm(Denied, Denied, None), StolenCredentialImpact::None);
+        assert_eq!(
+            harm(Denied, Denied, Some(Allowed)),
+            StolenCredentialImpact::Destroyed
+        );
+        assert_eq!(
+            harm(Allowed, Denied, None),
+            StolenCredentialImpact::Destroyed
+        );
+        assert_eq!(
+            harm(Denied, unknown(), None),
+            StolenCredentialImpact::Destroyed
+        );
+        assert_eq!(
+            harm(Allowed, Allowed, Some(Denied)),
+            StolenCredentialImpact::Hidden
+        );
+        assert_eq!(
+            harm(Allowed, Allowed, Some(Allowed)),
+            StolenCredentialImpact::Destroyed
+        );
+        assert_eq!(
+            harm(Allowed, Denied, Some(unknown())),
+            StolenCredentialImpact::Destroyed
+        );
     }
 }

@@ -1,5 +1,4 @@
 //! Tests what a bucket and its credentials allow, and generates rules that protect it.
 
-pub mod credential_audit;
 pub mod hardening_advice;
 pub mod probe;

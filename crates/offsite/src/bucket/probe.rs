@@ -1,6 +1,6 @@
 //! Tests whether a store can hold off-site backups, and what its credentials allow.
 
-use crate::bucket::credential_audit::{CredentialAudit, PermissionTestResult};
+use crate::bucket::hardening_advice::{CredentialAudit, PermissionTestResult};
 use crate::format::{OffsiteRetention, ROOT, RetentionClass};
 use crate::lifecycle_rules::{expiration_days, infer_rule_days};
 use crate::mount_check::is_on_node;

@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
-use text::hex::hex;
+use text::display::hex;
 
 /// Frequent syncs keep the disk responsive for other processes.
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;

@@ -4,7 +4,7 @@ use super::extents::{self, PackExtent, UNIT_BYTES};
 use crate::format::object_key::{OffsiteObjectKey, OffsiteObjectKind};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
-use text::hex::hex;
+use text::display::hex;
 
 const VERSION: u32 = 1;
 const SIGNATURE_BYTES: usize = 64;

@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-use text::hex::hex;
+use text::display::hex;
 
 const VERSION: u32 = 1;
 

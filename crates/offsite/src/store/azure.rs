@@ -3,8 +3,8 @@
 use super::http::retry_config;
 use super::object_store::BucketClients;
 use super::settings::StoreVariables;
-use crate::store::client_options::{BucketClientError, BucketClientOptions};
 use crate::store::env_validation::check_url;
+use crate::store::http::{BucketClientError, BucketClientOptions};
 use ::object_store::azure::{AzureConfigKey as Config, MicrosoftAzureBuilder};
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use super::http::retry_config;
 use super::object_store::BucketClients;
 use super::proxy::BoxError;
 use super::settings::StoreVariables;
-use crate::store::client_options::{BucketClientError, BucketClientOptions};
+use crate::store::http::{BucketClientError, BucketClientOptions};
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpRequest, HttpRequestBody,
 };

@@ -1,4 +1,5 @@
-//! Implements the HTTP client for `object_store` with hyper, which etcd-lifeboat already uses.
+//! Implements the HTTP client for `object_store` with hyper, which etcd-lifeboat already uses, and
+//! defines the options and errors that the client builders of all providers share.
 
 use super::env_validation::InvalidVariable;
 use super::interface::{LifecycleExpiration, RULE_NAME_PREFIX};
@@ -415,4 +416,22 @@ fn build_tls_config(extra_ca: Option<&str>) -> Result<rustls::ClientConfig, Inva
     let config = config.dangerous();
     let config = config.with_custom_certificate_verifier(Arc::new(verifier));
     Ok(config.with_no_client_auth())
+}
+
+pub(super) struct BucketClientOptions<'o> {
+    pub(super) bucket: &'o str,
+    pub(super) variables: &'o StoreVariables,
+    pub(super) settings: &'o StoreSettings,
+    pub(super) connector: StoreConnector,
+}
+
+pub(super) enum BucketClientError {
+    NoCredentials,
+    Setting(String),
+}
+
+impl From<::object_store::Error> for BucketClientError {
+    fn from(error: ::object_store::Error) -> Self {
+        BucketClientError::Setting(error.to_string())
+    }
 }

@@ -3,7 +3,6 @@
 //! [`StoreUrl::open`] returns a [`Store`]. Backup objects are written once and never modified.
 
 mod azure;
-mod client_options;
 mod directory;
 mod env_validation;
 mod google;

@@ -7,7 +7,7 @@ use super::object_store::BucketStore;
 use super::settings::{ObjectLockMode, StoreSettings, StoreVariables};
 use super::url::{BucketProtocol, DestinationConfigError, StoreUrl};
 use super::{azure, google, s3};
-use crate::store::client_options::{BucketClientError, BucketClientOptions};
+use crate::store::http::{BucketClientError, BucketClientOptions};
 
 impl StoreUrl {
     /// Opens the store without sending a request. Each call rereads the credentials.

@@ -4,7 +4,7 @@ use super::http::{StoreConnector, retry_config};
 use super::object_store::{BucketClients, LockingClientFactory, VersionRemover};
 use super::settings::{ObjectLockMode, StoreVariables};
 use super::url::BucketProtocol;
-use crate::store::client_options::{BucketClientError, BucketClientOptions};
+use crate::store::http::{BucketClientError, BucketClientOptions};
 use ::object_store::aws::{
     AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum, S3ConditionalPut,
 };

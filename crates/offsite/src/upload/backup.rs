@@ -8,6 +8,7 @@ use crate::format::{
 };
 use crate::lifecycle_rules::PrematureExpiryRule;
 use crate::mount_check;
+use crate::pack_listing::StoredPack;
 use crate::signing::ManifestSigner;
 use crate::store::{PutOutcome, Store};
 use crate::upload::health::OffsiteHealth;
@@ -18,7 +19,6 @@ use crate::upload_state::{
     LastUpload, ManifestDigest, PendingManifest, UNUSED, UnitEntry, UnitEntryReader,
     UnitEntryWriter, UnitHashKey, UnitsFile, UploadState, random_id, unit_count,
 };
-use crate::uploaded_pack::StoredPack;
 use bytes::Bytes;
 use disk::direct_read::UncachedFile;
 use disk::progress::ProgressMonitor;

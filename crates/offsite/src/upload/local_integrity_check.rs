@@ -6,7 +6,7 @@ use disk::progress::ProgressMonitor;
 use repository::directory::{StoredBackup, block_hashes};
 use ring::digest::{Context, SHA256, digest};
 use std::io::Read;
-use text::hex::hex;
+use text::display::hex;
 
 pub(crate) enum SourceHasher {
     /// Uses the snapshot's block hashes, which are over ten times faster than SHA-256 on CPUs

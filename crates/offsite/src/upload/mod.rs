@@ -1,12 +1,10 @@
 //! Uploads backups from a node, and repairs what the object store has lost.
 //!
-//! [`node_uploader`] chooses the backup, [`backup`] uploads it, and [`health`] reports losses. Each
-//! upload first reconciles the local state with the store and scrubs some objects.
+//! Each upload first reconciles the local state with the store and scrubs some objects.
 
 pub mod backup;
 pub mod health;
 mod local_integrity_check;
-pub mod logbook_entry;
 pub mod node_uploader;
 mod previous_cluster_backup;
 mod scrub;

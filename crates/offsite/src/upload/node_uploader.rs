@@ -1,5 +1,5 @@
 //! Uploads a node's newest verified backup, using the state and signing key stored with its
-//! backups.
+//! backups, and records the result in the logbook.
 
 use crate::decryption_test_record;
 use crate::encryption::AgeRecipients;
@@ -18,7 +18,9 @@ use policy::retention::rules::last_of_previous_incarnations;
 use repository::directory::{
     Repository, RepositoryEntry, RepositoryError, StoredBackup, describe_imported,
 };
-use repository::logbook::file::Logbook;
+use repository::logbook::LogbookEvent;
+use repository::logbook::event::{UploadEvent, UploadFailureEvent, truncate_problem};
+use repository::logbook::file::{Logbook, record_event};
 use repository::transfer::{TransferError, select_backup};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -283,4 +285,28 @@ fn fallback_backups(own: &StoredBackup, entries: &[RepositoryEntry]) -> Vec<Stor
     let others = others.filter(|backup| identity(backup) == identity(own));
     let others = others.filter(|backup| backup.record.sequence < own.record.sequence);
     others.take(MAX_FALLBACK_BACKUPS).cloned().collect()
+}
+
+/// Records an upload, unless the backup was already at the destination. Returns a warning if the
+/// logbook cannot be written.
+#[must_use]
+pub fn log_upload(
+    backup_path: &Path,
+    url: &str,
+    copied: Result<&NodeUploadReport, &str>,
+) -> Option<String> {
+    let url = truncate_problem(url);
+    let event = match copied {
+        Ok(report) if report.outcome.existed => return None,
+        Ok(NodeUploadReport { outcome, .. }) => LogbookEvent::Copy(UploadEvent {
+            backup: outcome.copy.backup.clone(),
+            place: url,
+            sent_bytes: outcome.sent_bytes,
+        }),
+        Err(problem) => LogbookEvent::CopyFailure(UploadFailureEvent {
+            place: url,
+            problem: truncate_problem(problem),
+        }),
+    };
+    record_event(backup_path, event)
 }

@@ -2,10 +2,9 @@
 //! their hashes needs no private key.
 
 use crate::format::{ObjectLossKind, ROOT, SidecarObjectKind, sha256_hex};
-use crate::pack_listing::{PackListing, mark_corrupt};
+use crate::pack_listing::{PackListing, StoredPack, mark_corrupt};
 use crate::store::{Store, StoreError, StoredObject};
 use crate::upload_state::{ScrubTimes, TrackedBackup};
-use crate::uploaded_pack::StoredPack;
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;

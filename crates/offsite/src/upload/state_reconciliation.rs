@@ -1,13 +1,12 @@
 //! Reconciles the upload state with the store before an upload, so that lost data is sent again.
 
 use crate::format::{ObjectLossKind, OffsiteObjectKey, ROOT, format_key_time};
-use crate::pack_listing::{PackListing, check_archives};
+use crate::pack_listing::{PackListing, StoredPack, check_archives};
 use crate::store::{Store, StoredObject};
 use crate::upload::scrub::{DAILY_SCRUB_BYTES, has_unchecked_marker, scrub_manifests, scrub_packs};
 use crate::upload::untracked_backups;
 use crate::upload_error::UploadError;
 use crate::upload_state::{TrackedBackup, UploadState};
-use crate::uploaded_pack::StoredPack;
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
 use repository::directory::{StoredBackup, parse_backup_time};

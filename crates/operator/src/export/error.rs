@@ -5,7 +5,7 @@ use cluster_client::object_names::{HOST_BACKUP_DIR, SERVER_DAEMON_SET};
 use cluster_client::pods::exec::ExecError;
 use repository::transfer::TransferError;
 use std::time::Duration;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use tokio::task::JoinError;
 use tokio::time::error::Elapsed;
 

@@ -1,10 +1,9 @@
 //! Creates an `EtcdBackup` and waits for its result, retrying if it is skipped.
 
-use crate::request_backup::via_jobs;
+use crate::request_backup::{BackupRequestResult, via_jobs};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{BACKUP_ANNOTATION, EtcdBackup, EtcdBackupSpec};
 use cluster_client::api_group::read_group;
-use cluster_client::backup_request_result::BackupRequestResult;
 use cluster_client::object_names::NODE_ANNOTATION;
 use cluster_client::status::etcd_backup_outcome::{EtcdBackupOutcome, current_outcome};
 use cluster_client::watch::{named, watch_error_message, watch_objects};

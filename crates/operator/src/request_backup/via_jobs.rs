@@ -2,8 +2,8 @@
 //!
 //! The Jobs run sequentially on the nodes that have a backup server, and reuse its pod template.
 
+use crate::request_backup::BackupRequestResult;
 use crate::workloads::job::on_demand_job;
-use cluster_client::backup_request_result::BackupRequestResult;
 use cluster_client::lenient_decode;
 use cluster_client::object_names::{HOST_BACKUP_DIR, SERVER_DAEMON_SET};
 use cluster_client::pods::failure_diagnosis::pod_problem;

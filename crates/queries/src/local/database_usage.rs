@@ -3,7 +3,7 @@
 use crate::result_line::{DatabaseGrowth, DatabaseUsage};
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::{BackupMetadata, Level, QuotaUsage};
-use policy::quota::usage::days_until;
+use policy::quota::days_until;
 use repository::directory::{Repository, RepositoryEntry, RepositoryError};
 
 const SECONDS_PER_DAY: u128 = 24 * 3600;

@@ -6,8 +6,7 @@ use crate::error::{QueryError, Result};
 use crate::local::detect_etcd_prefix::{
     check_other_roots, default_roots, detect_roots, display_root,
 };
-use crate::query::ObjectSelector;
-use crate::warning::{QueryWarning, WarningHandler};
+use crate::query::{ObjectSelector, QueryWarning, WarningHandler};
 use jiff::Timestamp;
 use kubernetes_objects::object_selection::{
     ALL, ObjectSelection, ResourceSelector, parse_resource_args, root_from_etcd_prefix,
@@ -266,7 +265,7 @@ pub(crate) fn catch_up(
         return None;
     };
     let since = coverage().map_or_else(String::new, |coverage| {
-        format!(" since {}", text::time::format_local(coverage.until))
+        format!(" since {}", text::display::format_local(coverage.until))
     });
     let warning = format!(
         "warning: changes{since} may be missing because the change log could not be brought up \

@@ -2,7 +2,7 @@
 //! from the control-plane archives, the newest first.
 
 use crate::error::{QueryError, Result};
-use crate::warning::{QueryWarning, WarningHandler};
+use crate::query::{QueryWarning, WarningHandler};
 use disk::regular_file::{decode_text, read_small};
 use kubernetes_objects::stored::{self, DecodedObject, EncryptedValuePrefix, ObjectDecodeError};
 use kubernetes_objects::{DecryptionKeys, ENCRYPTION_CONFIGURATION};

@@ -1,8 +1,8 @@
 //! Runs a command in the pods of backup servers and parses the lines that it prints. Access is
 //! controlled by the permission to exec into those pods, and appears in the cluster's audit log.
 
+use crate::query::{QueryWarning, WarningHandler};
 use crate::result_line::{DID_NOT_EXIST, ResultLine};
-use crate::warning::{QueryWarning, WarningHandler};
 use cluster_client::object_names::HOST_BACKUP_DIR;
 use cluster_client::pods::exec::{CHUNK_BYTES, ExecError, OldServerRejection, RESPONSE_TIMEOUT};
 use cluster_client::pods::{exec, server_lookup};
@@ -10,7 +10,7 @@ use futures::future::join_all;
 use host::memory_guard::PROGRESS_PREFIX;
 use kube::Client;
 use std::time::Duration;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use tokio::io::AsyncReadExt;
 
 /// How long a node may send nothing before it is skipped. A large database takes several seconds.

@@ -8,10 +8,9 @@ pub use backup_server_client::{
     BackupServerClient, FailedNodeQuery, NodeQueryError, RemoteQueryError,
 };
 
-use crate::query::{ClusterHistory, DiffQuery, GetQuery, LogQuery, ResultLineSink};
+use crate::query::{ClusterHistory, DiffQuery, GetQuery, LogQuery, QueryWarning, ResultLineSink};
 use crate::result_line::{ResultLine, StorageUsageReport};
-use crate::warning::QueryWarning;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use tokio::runtime::Runtime;
 use upgrade_check::{KubernetesVersion, UpgradeReport};
 

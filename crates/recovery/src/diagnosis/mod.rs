@@ -1,7 +1,6 @@
 //! Diagnoses a node's etcd and recommends the next command, since the wrong one can lose data.
 //!
-//! [`advise`] is a pure function of [`DiagnosisInputs`]. `corrupt_alarm`, `unfinished_operation`
-//! and `quorum_loss` each handle one kind of situation.
+//! [`advise`] is a pure function of [`DiagnosisInputs`].
 
 mod corrupt_alarm;
 mod quorum_loss;

@@ -12,6 +12,7 @@ use disk::durable_file;
 use disk::regular_file::RegularFile;
 use platform::control_plane::ComponentLauncher;
 use platform::etcd_version::EtcdVersion;
+use restore::DB_FILE;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -78,7 +79,7 @@ pub(crate) fn save_if_running(node: &LocalNode, dirs: &MemberDirs, console: &dyn
 
 /// Returns the executable of the process that has the database open.
 fn running_binary(node: &LocalNode) -> Result<Option<PathBuf>> {
-    let db = node.data_dir().join("member/snap/db");
+    let db = node.data_dir().join(DB_FILE);
     let mut pids = node.etcd_processes()?.into_iter();
     let owner = pids.find(|pid| processes::has_file_open(*pid, &db));
     Ok(owner.map(|pid| format!("/proc/{pid}/exe").into()))

@@ -16,8 +16,8 @@ use host::api_server_health;
 use jiff::Timestamp;
 use platform::control_plane::{ComponentLauncher, ControlPlaneComponent, InstalledComponent};
 use restore::{
-    RestoreError, RestoreSource, StoppedMemberState, SurvivingMemberData, is_locked, restore,
-    restored_cluster_id,
+    DB_FILE, RestoreError, RestoreSource, StoppedMemberState, SurvivingMemberData, is_locked,
+    restore, restored_cluster_id,
 };
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -377,7 +377,7 @@ impl<'n> OperationRunner<'n> {
         let backup = match self.journal.later {
             None => self.journal.backup.clone().unwrap_or_default().into(),
             // Only the new member has the changes from the change log.
-            Some(_) => dirs.new_data_dir().join("member/snap/db"),
+            Some(_) => dirs.new_data_dir().join(DB_FILE),
         };
         let path = old_dir.join(CHANGES_FILE);
         let monitor = self.console.progress();

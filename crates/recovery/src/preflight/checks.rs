@@ -15,7 +15,7 @@ use host::local_address::is_local_endpoint;
 use jiff::Timestamp;
 use platform::control_plane::ComponentLauncher;
 use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
-use restore::{RestoreSource, StoppedMemberState, is_locked};
+use restore::{DB_FILE, RestoreSource, StoppedMemberState, is_locked};
 use std::io;
 use std::path::Path;
 use text::escape::size;
@@ -328,7 +328,7 @@ pub(crate) fn check_disk(node: &LocalNode, option: &RecoveryOption) -> Result<Op
 }
 
 fn db_bytes(data_dir: &Path) -> u64 {
-    std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |db| db.len())
+    std::fs::metadata(data_dir.join(DB_FILE)).map_or(0, |db| db.len())
 }
 
 /// Checks that a database of this size fits the quota. Returns a warning if it is nearly full.

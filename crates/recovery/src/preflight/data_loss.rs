@@ -10,11 +10,9 @@ use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::describe_loss;
 use repository::change_log::taken_at;
 use restore::new_cluster::revision_bump::MIN_AUTO_BUMP;
-use restore::{RestoreSource, format_utc_and_local, temporary_snapshot};
+use restore::{DB_FILE, RestoreSource, format_utc_and_local, temporary_snapshot};
 use std::path::Path;
 use text::shell::ShellCommand;
-
-const DATABASE_PATH: &str = "member/snap/db";
 
 /// Shows what is lost if `source` replaces this node's data. `at` is the restored point in time, if
 /// it is later than the backup.
@@ -27,7 +25,7 @@ pub(crate) fn show(
     console: &dyn Console,
 ) {
     let (data_dir, wal_dir) = node.old_data_dirs();
-    let database = data_dir.join(DATABASE_PATH);
+    let database = data_dir.join(DB_FILE);
     let since = at.or_else(|| source.record.as_ref().map(taken_at));
     let (old, wal) = match disk {
         DataDirState::Readable { .. } => (data_dir, wal_dir),

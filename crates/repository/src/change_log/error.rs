@@ -6,7 +6,7 @@ use etcd_client::MemberError;
 use etcd_client::watch::WatchError;
 use std::io;
 use std::path::{Path, PathBuf};
-use text::size::mib;
+use text::display::mib;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

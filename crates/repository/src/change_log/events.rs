@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use std::fmt;
 use std::sync::Arc;
+use text::display::mib;
 use text::escape::counted;
-use text::size::mib;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeLogEvent {

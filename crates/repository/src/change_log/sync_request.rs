@@ -72,7 +72,7 @@ impl ChangeLog {
             Err(error) => return unknown(&error),
         }
         let id = match disk::random::random_bytes() {
-            Ok(bytes) => text::hex::hex(&bytes),
+            Ok(bytes) => text::display::hex(&bytes),
             Err(error) => return unknown(&error),
         };
         let path = self.dir().join(format!("{REQUEST_PREFIX}{id}"));

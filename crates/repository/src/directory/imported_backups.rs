@@ -11,7 +11,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
-use text::hex::hex;
+use text::display::hex;
 
 pub(super) const FILE: &str = ".repository.json";
 const MAX_BYTES: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use disk::regular_file::read_small;
 use policy::metadata::{BackupMetadata, is_valid_origin};
 use ring::digest::{SHA256, digest};
 use std::path::{Path, PathBuf};
-use text::hex::hex;
+use text::display::hex;
 
 /// Real metadata is a few KiB.
 pub const MAX_METADATA_BYTES: u64 = 1 << 20;

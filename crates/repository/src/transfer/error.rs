@@ -5,7 +5,7 @@ use crate::verify::snapshot::VerifyError;
 use disk::regular_file::FileOpenError;
 use std::io;
 use std::path::PathBuf;
-use text::size::mib;
+use text::display::mib;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

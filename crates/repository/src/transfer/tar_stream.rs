@@ -239,7 +239,7 @@ mod tests {
     use disk::progress::NoopMonitor;
     use ring::digest::{SHA256, digest};
     use serde_json::{Value, json};
-    use text::hex::hex;
+    use text::display::hex;
 
     const NAME: &str = "2026-11-22_031500";
     const RECORD: &str = include_str!("../../../policy/tests/records/version-1.json");

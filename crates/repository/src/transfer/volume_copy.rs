@@ -18,7 +18,7 @@ use policy::retention::volume_copies::{VolumeCopyCandidate, removals_for_copy, s
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use text::size::mib;
+use text::display::mib;
 
 /// Space needed beyond a backup's files, for directories and the filesystem journal.
 const MARGIN_BYTES: u64 = 4 << 20;

@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
-use text::hex::hex;
+use text::display::hex;
 
 pub(super) const TRAILER: &str = "trailer";
 

@@ -5,7 +5,7 @@
 //! healthy but serves inconsistent data. The token therefore includes a hash of the restored data.
 
 use ring::digest::{Context, SHA256};
-use text::hex::hex;
+use text::display::hex;
 
 /// Makes generated tokens recognizable in etcd's flags.
 const PREFIX: &str = "etcd-lifeboat-";

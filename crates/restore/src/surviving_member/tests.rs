@@ -1,6 +1,6 @@
 //! Tests recovery from the disk of a member that lost quorum, including writes only in its WAL.
 
-use crate::diff::compare::{ChangedKey, KeyspaceDiff};
+use crate::diff::{ChangedKey, KeyspaceDiff};
 use crate::error::RestoreError;
 use crate::plan::SourceCheckOptions;
 use crate::surviving_member::{SurvivingMemberData, WalReplayedDatabase};

@@ -12,7 +12,7 @@ use policy::schedule::defrag_window::DefragWindow;
 use policy::schedule::freshness::Freshness;
 use std::sync::Arc;
 use std::time::Duration;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use text::escape::size;
 
 /// The length in seconds of each member's time slot.

@@ -6,7 +6,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use tokio::sync::oneshot;
 use upgrade_check::UpgradeReport;
 

@@ -4,8 +4,7 @@ use crate::upload::config::{
     RecipientKeySource, UploadMode, UploadPlan, UploadScheduleError, parse_upload_schedule,
 };
 use cluster_api::offsite_target::{CopyLock, DEFAULT_UPLOAD_SCHEDULE, OffsiteTargetSpec};
-use cluster_client::watch::offsite_target::watch_target;
-use cluster_client::watch::single_object::WatchedObjectChange;
+use cluster_client::watch::single_object::{WatchedObjectChange, watch_target};
 use futures::StreamExt;
 use jiff::tz::TimeZone;
 use kube::Client;

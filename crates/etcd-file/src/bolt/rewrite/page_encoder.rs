@@ -2,8 +2,9 @@
 
 use super::error::{BoltRewriteOutput, RewriteError};
 use crate::bolt::meta::{META_END, PAGE_HEADER_BYTES};
+use crate::bolt::open::MAX_PAGES;
 use crate::bolt::page::{ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, FLAG_META, LEAF_FLAG_BUCKET};
-use crate::bolt::{ByteOrder, MAX_KEY_BYTES, MAX_PAGES, MetaPage};
+use crate::bolt::{ByteOrder, MAX_KEY_BYTES, MetaPage};
 
 /// bbolt's limit for the number of elements of a page.
 pub(super) const MAX_ELEMENTS: usize = 0xFFFE;

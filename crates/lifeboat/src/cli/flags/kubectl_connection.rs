@@ -1,6 +1,6 @@
 //! Defines kubectl's connection flags and builds a client from them.
 
-use crate::cli::{duration, output};
+use crate::cli::output;
 use kube::{Client, Config};
 use kubeconfig::{ConnectionSettings, KubeClientFactory, KubeconfigOverrides};
 use std::fmt;
@@ -85,7 +85,7 @@ fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
 /// Parses a timeout. As in kubectl, a bare number means seconds.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().map(Duration::from_secs);
-    seconds.or_else(|_| duration::parse(text))
+    seconds.or_else(|_| super::parse_duration(text))
 }
 
 impl ClusterArgs {

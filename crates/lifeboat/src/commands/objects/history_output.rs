@@ -8,7 +8,7 @@ use queries::result_line::{ObjectChangeEvent, ResultLine, display_name};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use text::time::format_local;
+use text::display::format_local;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum HistoryFormat {

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use queries::raw_keys::{KeyLog, KeyLogEntry};
 use queries::{ClusterHistory, LogQuery, ObjectSelector};
 use serde_json::{Value, json};
-use text::time::format_local;
+use text::display::format_local;
 
 /// Show the change history of Kubernetes objects: who changed what, and when
 ///

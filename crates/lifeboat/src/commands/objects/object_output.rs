@@ -18,8 +18,8 @@ use std::ffi::OsStr;
 use std::io::{IsTerminal, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use text::display::format_local;
 use text::escape::printable;
-use text::time::format_local;
 
 /// Flags that control how objects are printed.
 #[derive(Debug, Clone, clap::Args)]

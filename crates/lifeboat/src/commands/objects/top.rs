@@ -6,13 +6,13 @@ use crate::commands::objects::history_output::HistoryFormat;
 use crate::commands::objects::selector_args::EtcdPrefixArgs;
 use jiff::Timestamp;
 use kubernetes_objects::kubectl_name;
-use policy::quota::usage::{describe_usage, quota_warning};
+use policy::quota::{describe_usage, quota_warning};
 use queries::ClusterHistory;
 use queries::local::LocalHistory;
 use queries::result_line::{DatabaseUsage, ResourceStorageUsage, ResultLine, StorageUsageReport};
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
-use text::time::format_local;
+use text::display::format_local;
 
 const MAX_ROWS: usize = 30;
 

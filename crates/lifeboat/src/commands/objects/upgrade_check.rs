@@ -10,7 +10,7 @@ use queries::result_line::ResultLine;
 use repository::directory::Repository;
 use std::fmt::Write;
 use std::path::Path;
-use text::time::format_local;
+use text::display::format_local;
 use upgrade_check::{
     FindingCertainty, KubernetesVersion, UpgradeFailurePhase, UpgradeFinding, UpgradeReport,
 };

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite prune`.
 
-use super::destination_args::{DestinationArgs, FilterArgs};
+use super::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use offsite::catalog::backups::{OffsiteBackup, list_backups};

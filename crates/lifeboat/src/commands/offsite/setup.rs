@@ -1,12 +1,11 @@
 //! Implements `etcd-lifeboat offsite keygen`, `lifecycle` and `probe`, which set up a destination.
 
-use super::destination_args::DestinationArgs;
+use super::DestinationArgs;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use disk::durable_file;
 use jiff::Timestamp;
-use offsite::bucket::credential_audit::StolenCredentialImpact;
-use offsite::bucket::hardening_advice::protection;
+use offsite::bucket::hardening_advice::{StolenCredentialImpact, protection};
 use offsite::encryption::{generate_key_pair, public_keys};
 use offsite::format::OffsiteRetention;
 use offsite::lifecycle_rules::generate_rules;

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite copy`.
 
-use super::destination_args::{DestinationArgs, format_utc};
+use super::{DestinationArgs, format_utc};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
@@ -9,8 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use offsite::encryption::AgeRecipients;
 use offsite::format::OffsiteRetention;
 use offsite::store::{ObjectLockMode, Store, StoreSettings, StoreUrl};
-use offsite::upload::logbook_entry::log_upload;
-use offsite::upload::node_uploader::{NodeUploadReport, NodeUploader};
+use offsite::upload::node_uploader::{NodeUploadReport, NodeUploader, log_upload};
 use repository::directory::{DEFAULT_ROOT, parse_backup_time};
 use serde::Serialize;
 use std::path::PathBuf;

@@ -22,7 +22,7 @@ use selection::{
 };
 use server_history::{FetchedObjects, ServerHistory};
 use std::path::Path;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 
 const NOT_APPLIED: &str = "No changes were made. Run again with --yes to apply this plan.";
 

@@ -10,8 +10,8 @@ use object_restore::cluster::{
 };
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestorePlan, PlanItem};
 use std::collections::BTreeMap;
+use text::display::format_local;
 use text::shell::ShellCommand;
-use text::time::format_local;
 
 fn row(action: &str, id: &ObjectId, note: &str) -> [String; 4] {
     let namespace = match id.namespace.as_str() {

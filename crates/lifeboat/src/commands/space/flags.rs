@@ -35,7 +35,7 @@ pub(super) struct SpaceFlags {
     #[arg(long, requires = "free")]
     pub(super) without_backup: bool,
     /// How long to watch for a new NOSPACE alarm after reclaiming space
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::duration::parse, requires = "free")]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::flags::parse_duration, requires = "free")]
     pub(super) watch_for: Duration,
     /// Quota to assume for members that do not report one, in bytes [default: the local member's
     /// quota]

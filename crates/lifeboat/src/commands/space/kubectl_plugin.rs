@@ -12,7 +12,7 @@ use crate::cli::prompt::Confirmation;
 use crate::commands::objects::kubectl_plugin::NodeSelectionArgs;
 use anyhow::{anyhow, bail};
 use etcd_space::run_in_pod::PodExecClient;
-use text::error_chain::with_causes;
+use text::display::with_causes;
 use text::shell::ShellCommand;
 
 const FREE_COMMAND: &str = "kubectl lifeboat space --free";

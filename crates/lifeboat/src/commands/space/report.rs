@@ -7,13 +7,13 @@ use etcd_space::plan::{
     ReclaimRefusal, ReclaimStep, caveats, check_deletable, refusals, remaining_steps,
 };
 use jiff::Timestamp;
-use policy::quota::cleanup_advice::cleanup_advice;
+use policy::quota::cleanup_advice;
 use queries::result_line::ResourceStorageUsage;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use text::display::format_local;
 use text::escape::counted;
 use text::shell::ShellCommand;
-use text::time::format_local;
 
 const MAX_LISTED_RESOURCES: usize = 8;
 

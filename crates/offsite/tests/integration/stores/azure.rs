@@ -1,7 +1,7 @@
 //! Tests Azure Blob Storage, using the Azurite emulator and mock servers on loopback.
 
 use super::{BACKUPS, Node, open_with};
-use offsite::bucket::credential_audit::StolenCredentialImpact;
+use offsite::bucket::hardening_advice::StolenCredentialImpact;
 use offsite::bucket::probe::probe;
 use offsite::store::{PutOutcome, StoreError, StoreSettings};
 use test_support::azure_store::{ACCOUNT, Azurite, CONTAINER};

@@ -26,7 +26,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use test_support::http_server::{HttpServer, http_response};
 use test_support::object_stores::TestS3Server;
-use text::hex::hex;
+use text::display::hex;
 
 fn directory(node: &Node) -> Box<dyn Store + Send> {
     let _ = std::fs::create_dir(node.path("store"));

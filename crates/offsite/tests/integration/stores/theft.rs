@@ -3,10 +3,9 @@
 
 use super::{BACKUPS, Node, StoreWithCredentials, open_with};
 use jiff::Timestamp;
-use offsite::bucket::credential_audit::{
-    CredentialAudit, PermissionTestResult, StolenCredentialImpact,
+use offsite::bucket::hardening_advice::{
+    CredentialAudit, PermissionTestResult, StolenCredentialImpact, protection,
 };
-use offsite::bucket::hardening_advice::protection;
 use offsite::bucket::probe::{StoreProbeReport, probe};
 use offsite::store::{StoreSettings, StoreUrl};
 use serde_json::Value;

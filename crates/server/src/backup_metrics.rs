@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use policy::failure_reason::FailureReason;
 use policy::metadata::QuotaUsage;
 #[cfg(feature = "kubernetes")]
-use policy::quota::usage::quota_warning;
+use policy::quota::quota_warning;
 use policy::schedule::freshness::Freshness;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;

@@ -1,4 +1,0 @@
-//! Compares the keys of two restore sources.
-
-pub(crate) mod compare;
-pub(crate) mod report;
