@@ -2,9 +2,9 @@
 #![no_main]
 
 use etcd_file::FileAccessError;
-use etcd_file::bolt::{BoltFile, BoltRewrite, BucketEntries, BucketEntry, BucketVisitor, check};
+use etcd_file::bolt::{BoltFile, BoltRewrite, InMemoryBucket, BucketEntry, BucketVisitor, check};
 use etcd_file::finding::Findings;
-use etcd_file::membership::MemberIdentity;
+use etcd_file::membership::NewClusterMember;
 use etcd_file::new_cluster::{NewClusterOptions, apply_cluster_changes, read_database_info};
 use etcd_lifeboat_fuzz::fix_checksums;
 use libfuzzer_sys::fuzz_target;
@@ -40,9 +40,9 @@ fuzz_target!(|data: &[u8]| {
         return;
     };
     let _ = read_database_info(&rewrite);
-    let before: Option<BucketEntries> = rewrite.read(b"lease").ok();
-    let keys: Option<BucketEntries> = rewrite.read(b"key").ok();
-    let members = vec![MemberIdentity::new("a", vec!["http://a:1".into()], "t")];
+    let before: Option<InMemoryBucket> = rewrite.read(b"lease").ok();
+    let keys: Option<InMemoryBucket> = rewrite.read(b"key").ok();
+    let members = vec![NewClusterMember::new("a", vec!["http://a:1".into()], "t")];
     let changes = NewClusterOptions {
         members: Some(members),
         revision: Some(1 << 60),

@@ -3,7 +3,7 @@
 use crate::reference::{reference, reports};
 use anyhow::{Context, Result, ensure};
 use operator::install::kyverno_exceptions::{KyvernoPolicyKind, kyverno_exceptions};
-use operator::install::manifests::{InstallOptions, InstallTarget, all};
+use operator::install::manifests::{InstallOptions, InstallPlatform, all};
 use serde_json::Value;
 use xtask::command::root;
 
@@ -50,11 +50,11 @@ fn kyverno(kind: KyvernoPolicyKind) -> Result<String> {
 }
 
 /// The clusters that the chart distinguishes, as its template names them.
-const TARGETS: [(&str, InstallTarget); 4] = [
-    ("kubernetes", InstallTarget::Kubernetes),
-    ("microshift", InstallTarget::MicroShift),
-    ("openshift", InstallTarget::OpenShift),
-    ("openshift-etcd", InstallTarget::OpenShiftEtcd),
+const TARGETS: [(&str, InstallPlatform); 4] = [
+    ("kubernetes", InstallPlatform::Kubernetes),
+    ("microshift", InstallPlatform::MicroShift),
+    ("openshift", InstallPlatform::OpenShift),
+    ("openshift-etcd", InstallPlatform::OpenShiftEtcd),
 ];
 
 /// Derives the target, the namespace and the image from the chart's values.

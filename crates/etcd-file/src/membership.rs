@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 /// A voting member of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberIdentity {
+pub struct NewClusterMember {
     /// The member ID, derived from the peer URLs and the cluster token.
     pub id: u64,
     /// The name, unique in the cluster.
@@ -16,7 +16,7 @@ pub struct MemberIdentity {
     pub peer_urls: Vec<String>,
 }
 
-impl MemberIdentity {
+impl NewClusterMember {
     /// Creates a member of the cluster with this token. The name does not affect the ID.
     #[must_use]
     pub fn new(name: &str, mut peer_urls: Vec<String>, token: &str) -> Self {
@@ -26,7 +26,7 @@ impl MemberIdentity {
             hash.update(url.as_bytes());
         }
         hash.update(token.as_bytes());
-        MemberIdentity {
+        NewClusterMember {
             id: id_from_hash(hash.finish().as_ref()),
             name: name.into(),
             peer_urls,
@@ -76,7 +76,7 @@ pub struct StoredMember {
 
 /// Derives the ID of a cluster from its initial members.
 #[must_use]
-pub fn cluster_id(members: &[MemberIdentity]) -> u64 {
+pub fn cluster_id(members: &[NewClusterMember]) -> u64 {
     let mut ids: Vec<_> = members.iter().map(|member| member.id).collect();
     ids.sort_unstable();
     let mut hash = Context::new(&SHA1);
@@ -120,8 +120,8 @@ pub(crate) fn go_json_string(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn member(name: &str, urls: &[&str], token: &str) -> MemberIdentity {
-        MemberIdentity::new(name, urls.iter().map(ToString::to_string).collect(), token)
+    fn member(name: &str, urls: &[&str], token: &str) -> NewClusterMember {
+        NewClusterMember::new(name, urls.iter().map(ToString::to_string).collect(), token)
     }
 
     #[test]

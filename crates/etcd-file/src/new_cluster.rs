@@ -1,8 +1,8 @@
 //! Prepares a database to seed a new cluster by replacing its members and resetting its raft
 //! position (etcd-io/etcd: `etcdutl/snapshot/v3_snapshot.go`).
 
-use crate::bolt::{BoltRewrite, BucketEntries, RewriteError};
-use crate::membership::{MemberIdentity, StoredMember};
+use crate::bolt::{BoltRewrite, InMemoryBucket, RewriteError};
+use crate::membership::{NewClusterMember, StoredMember};
 use crate::mvcc::bucket_names::{ALARM_BUCKET, KEY_BUCKET, META_BUCKET, SCHEDULED_COMPACTION};
 use crate::mvcc::startup_checks::{CORRUPT, NO_SPACE, parse_alarm};
 use crate::mvcc::{ParseRevisionError, Revision, RevisionKey};
@@ -47,7 +47,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    fn parse(members: &BucketEntries, removed: &BucketEntries) -> Option<Self> {
+    fn parse(members: &InMemoryBucket, removed: &InMemoryBucket) -> Option<Self> {
         let members = members.values().map(|json| serde_json::from_slice(json));
         let mut members: Vec<StoredMember> = members.collect::<Result<_, _>>().ok()?;
         members.sort_by_key(|member| member.id);
@@ -93,7 +93,7 @@ pub fn read_database_info(
         Ok(key) => Ok(key.revision.main),
         Err(problem) => Err(DatabaseInfoError::NotARevision { location, problem }),
     };
-    let text = |entries: &BucketEntries, key: &[u8]| {
+    let text = |entries: &InMemoryBucket, key: &[u8]| {
         let value = entries.get(key)?;
         Some(String::from_utf8_lossy(value).into_owned())
     };
@@ -145,7 +145,7 @@ pub fn read_database_info(
 pub struct NewClusterOptions {
     /// The new members. Setting them also resets the raft index and term to match a WAL that only
     /// adds these members.
-    pub members: Option<Vec<MemberIdentity>>,
+    pub members: Option<Vec<NewClusterMember>>,
     /// The new cluster's initial revision, which must exceed the last record's. All earlier
     /// revisions are marked as compacted, which forces watchers to relist.
     pub revision: Option<i64>,
@@ -183,7 +183,7 @@ pub fn apply_cluster_changes(
 /// requests etcd rejects during a replay.
 pub fn prepare_replay(
     rewrite: &mut BoltRewrite<'_, '_>,
-    members: &[MemberIdentity],
+    members: &[NewClusterMember],
 ) -> Result<(), RewriteError> {
     let mut meta = rewrite.read(META_BUCKET)?;
     set_members(rewrite, &mut meta, members)?;
@@ -199,14 +199,14 @@ pub fn has_alarm(rewrite: &BoltRewrite<'_, '_>, member_id: u64) -> Result<bool, 
 
 fn set_members(
     rewrite: &mut BoltRewrite<'_, '_>,
-    meta: &mut BucketEntries,
-    members: &[MemberIdentity],
+    meta: &mut InMemoryBucket,
+    members: &[NewClusterMember],
 ) -> Result<(), RewriteError> {
     let entries = members.iter().map(|member| (member.key(), member.json()));
     rewrite.replace(MEMBERS, entries.collect())?;
-    rewrite.replace(MEMBERS_REMOVED, BucketEntries::new())?;
+    rewrite.replace(MEMBERS_REMOVED, InMemoryBucket::new())?;
     if !rewrite.has_bucket(CLUSTER) {
-        rewrite.replace(CLUSTER, BucketEntries::new())?;
+        rewrite.replace(CLUSTER, InMemoryBucket::new())?;
     }
     let index = members.len() as u64;
     meta.insert(CONSISTENT_INDEX.into(), index.to_be_bytes().into());

@@ -14,7 +14,7 @@ use crate::verify::{VerificationMethod, verify_against_source};
 use change_log::{KeyVersion, LogRecordKind};
 use disk::progress::ProgressMonitor;
 use disk::scratch_file;
-use etcd_file::membership::{MemberIdentity, cluster_id};
+use etcd_file::membership::{NewClusterMember, cluster_id};
 use etcd_file::new_cluster::DatabaseInfo;
 use etcd_file::snapshot_trailer::sha256;
 use jiff::Timestamp;
@@ -38,7 +38,7 @@ pub struct RestorePlan {
     pub settings: RestoreSettings,
     pub facts: DatabaseInfo,
     /// The members, sorted by ID.
-    pub members: Vec<MemberIdentity>,
+    pub members: Vec<NewClusterMember>,
     pub member_id: u64,
     pub cluster_id: u64,
     /// The cluster token from which the member and cluster IDs are derived.
@@ -184,7 +184,7 @@ pub fn plan_restore(
     let revision = target.as_ref().map(|target| target.revision);
     let (token, restore_id) = derive_token(&settings, &source, revision)?;
     let members = settings.cluster.members().iter();
-    let members = members.map(|(name, urls)| MemberIdentity::new(name, urls.clone(), &token));
+    let members = members.map(|(name, urls)| NewClusterMember::new(name, urls.clone(), &token));
     let mut members: Vec<_> = members.collect();
     members.sort_by_key(|member| member.id);
     let local = members.iter().find(|member| member.name == settings.name);

@@ -19,7 +19,7 @@ use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
 use etcd_file::bolt::{BoltFile, BoltRewrite};
-use etcd_file::membership::{MemberIdentity, cluster_id};
+use etcd_file::membership::{NewClusterMember, cluster_id};
 use etcd_file::new_cluster::{NewClusterOptions, has_alarm, prepare_replay};
 use etcd_file::raft::{WalTail, WalWriter, changes_data, no_space_alarm_request, snapshot_file};
 use std::io::{BufRead, BufReader};
@@ -39,7 +39,8 @@ pub(super) fn replay(
     data_dir: &Path,
     monitor: &dyn ProgressMonitor,
 ) -> Result<PathBuf, RestoreError> {
-    let member = |name, url: &str| MemberIdentity::new(name, vec![url.into()], REPLAY_MEMBER_NAME);
+    let member =
+        |name, url: &str| NewClusterMember::new(name, vec![url.into()], REPLAY_MEMBER_NAME);
     let local = member(REPLAY_MEMBER_NAME, "http://127.0.0.1:2380");
     let member_id = local.id;
     let mut members = [local, member("absent", "http://127.0.0.1:1")];
@@ -62,7 +63,7 @@ pub(super) fn replay(
 
 fn write_snap_dir(
     source: &RestoreSource,
-    members: &[MemberIdentity],
+    members: &[NewClusterMember],
     data_dir: &Path,
     monitor: &dyn ProgressMonitor,
 ) -> Result<(), RestoreError> {
@@ -82,7 +83,7 @@ fn write_snap_dir(
 
 fn write_wal(
     tail: &WalTail<'_, '_>,
-    members: &[MemberIdentity],
+    members: &[NewClusterMember],
     member_id: u64,
     dir: &Path,
 ) -> Result<(), RestoreError> {

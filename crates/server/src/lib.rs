@@ -31,7 +31,7 @@ pub use backup_plan::{BackupPlan, ScheduleAndRetention};
 #[cfg(feature = "kubernetes")]
 pub use cluster::backup_watch::raise_oom_score;
 #[cfg(feature = "kubernetes")]
-pub use cluster::sidecar_credential::{SidecarApiCredential, SidecarCredentialError};
+pub use cluster::sidecar_credential::{SidecarCredentialError, SidecarKubeCredential};
 #[cfg(feature = "kubernetes")]
 pub use http::secure::{MetricsCertFiles, MetricsTlsConfig};
 pub use tasks::upgrade_readiness::UpgradeCheckFn;

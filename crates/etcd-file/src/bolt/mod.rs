@@ -22,5 +22,5 @@ pub use meta::{ByteOrder, MetaPage, MetaPageError};
 pub use open::{BoltFile, BoltOpenError, MAX_DEPTH, MAX_KEY_BYTES};
 pub use page::ElementValue;
 pub use rewrite::{
-    BoltRewrite, BoltRewriteOutput, BucketAppender, BucketEntries, PagesToWrite, RewriteError,
+    BoltRewrite, BoltRewriteOutput, BucketAppender, InMemoryBucket, PagesToWrite, RewriteError,
 };

@@ -1,7 +1,7 @@
 //! Encodes raft's protobuf messages, including zero values, as etcd does up to 3.6. Every version
 //! accepts them.
 
-use crate::membership::MemberIdentity;
+use crate::membership::NewClusterMember;
 use crate::protobuf_wire::write_varint;
 
 /// Appends a varint field.
@@ -27,7 +27,7 @@ pub(super) fn bytes(message: &mut Vec<u8>, field: u64, value: &[u8]) {
 }
 
 /// Encodes a `ConfChange` that adds a voter. etcd bootstraps a cluster with one per member.
-pub(super) fn encode_add_member(member: &MemberIdentity) -> Vec<u8> {
+pub(super) fn encode_add_member(member: &NewClusterMember) -> Vec<u8> {
     let mut change = numbers(&[0, 0, member.id]);
     bytes(&mut change, 4, &member.json());
     change

@@ -4,7 +4,7 @@
 //! 3.8 has no such file. Up to 3.5, v2 data lives here, so database snapshots do not include it.
 
 use super::protobuf;
-use crate::membership::{MemberIdentity, go_json_string};
+use crate::membership::{NewClusterMember, go_json_string};
 use crate::protobuf_wire::{first_field, first_number};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Returns the file name and contents for a new cluster whose members were added in term 1.
 /// `members` must be sorted by ID.
 #[must_use]
-pub fn snapshot_file(members: &[MemberIdentity]) -> (String, Vec<u8>) {
+pub fn snapshot_file(members: &[NewClusterMember]) -> (String, Vec<u8>) {
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     let index = members.len() as u64;
     let mut metadata = Vec::new();
@@ -29,7 +29,7 @@ pub fn snapshot_file(members: &[MemberIdentity]) -> (String, Vec<u8>) {
 }
 
 /// Encodes a v2 store that holds only the members. Omitted fields take their defaults.
-fn v2_store_json(members: &[MemberIdentity]) -> String {
+fn v2_store_json(members: &[NewClusterMember]) -> String {
     let nodes: Vec<_> = members
         .iter()
         .map(|member| {
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn detects_user_data_but_not_members() {
-        let of_members = MemberIdentity::new("m1", vec!["http://a:1".into()], "");
+        let of_members = NewClusterMember::new("m1", vec!["http://a:1".into()], "");
         assert_eq!(has_v2_data(&snapshot_file(&[of_members]).1), Some(false));
         for (tops, expected) in [
             (r#""1":{"Path":"/1","Children":{}}"#, false),

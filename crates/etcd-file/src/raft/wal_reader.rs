@@ -327,12 +327,12 @@ fn has_empty_sector(record: &[u8], at: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::{MemberIdentity, cluster_id};
+    use crate::membership::{NewClusterMember, cluster_id};
     use crate::raft::WalWriter;
 
     fn log() -> Vec<u8> {
         let members: Vec<_> = ["a", "b"]
-            .map(|name| MemberIdentity::new(name, vec![format!("http://{name}:2380")], "t"))
+            .map(|name| NewClusterMember::new(name, vec![format!("http://{name}:2380")], "t"))
             .into();
         WalWriter::new_cluster(&members, members[0].id, cluster_id(&members))
     }

@@ -239,13 +239,13 @@ pub fn no_space_alarm_request(member_id: u64) -> Vec<u8> {
 mod tests {
     use super::super::WalWriter;
     use super::*;
-    use crate::membership::{MemberIdentity, cluster_id};
+    use crate::membership::{NewClusterMember, cluster_id};
 
     const REQUESTS: u8 = 6;
 
     /// Entry 1 adds the member, and entry N + 2 has the data `[N]`.
     fn wal() -> Vec<u8> {
-        let members = [MemberIdentity::new("a", vec!["http://a:1".into()], "")];
+        let members = [NewClusterMember::new("a", vec!["http://a:1".into()], "")];
         let mut wal = WalWriter::begin(&members, members[0].id, cluster_id(&members));
         for number in 0..REQUESTS {
             wal.request(&[number]);

@@ -2,7 +2,7 @@
 
 use super::protobuf;
 use super::protobuf::{encode_add_member, encode_conf_state};
-use crate::membership::MemberIdentity;
+use crate::membership::NewClusterMember;
 
 pub(super) const METADATA: u64 = 1;
 pub(super) const ENTRY: u64 = 2;
@@ -30,13 +30,13 @@ impl WalWriter {
 
     /// Returns a WAL for member `own_id` that only adds `members`, which must be sorted by ID.
     #[must_use]
-    pub fn new_cluster(members: &[MemberIdentity], own_id: u64, cluster_id: u64) -> Vec<u8> {
+    pub fn new_cluster(members: &[NewClusterMember], own_id: u64, cluster_id: u64) -> Vec<u8> {
         Self::begin(members, own_id, cluster_id).take()
     }
 
     /// Like [`Self::new_cluster`], for a WAL to which requests are added.
     #[must_use]
-    pub fn begin(members: &[MemberIdentity], own_id: u64, cluster_id: u64) -> Self {
+    pub fn begin(members: &[NewClusterMember], own_id: u64, cluster_id: u64) -> Self {
         let ids: Vec<_> = members.iter().map(|member| member.id).collect();
         let mut wal = WalWriter {
             vote: ids.first().copied().unwrap_or_default(),
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn single_member_wal_matches_known_bytes() {
         let urls = vec!["https://10.0.0.1:2380".to_string()];
-        let members = [MemberIdentity::new("m1", urls, "etcd-cluster")];
+        let members = [NewClusterMember::new("m1", urls, "etcd-cluster")];
         assert_eq!(members[0].id, 0x6304_4e73_c12f_33cd);
         let cluster = cluster_id(&members);
         assert_eq!(cluster, 0x7953_e40d_c976_563a);

@@ -10,7 +10,7 @@
 
 use etcd_file::FileAccessError;
 use etcd_file::bolt::{
-    BoltFile, BoltRewrite, BucketEntries, BucketEntry, BucketVisitor, RewriteError,
+    BoltFile, BoltRewrite, BucketEntry, BucketVisitor, InMemoryBucket, RewriteError,
 };
 use etcd_file::finding::{Findings, Severity};
 use proptest::prelude::*;
@@ -43,7 +43,7 @@ fn apply(file: &[u8], change: impl FnOnce(&mut BoltRewrite<'_, '_>)) -> Vec<u8> 
 }
 
 /// Returns all elements, and asserts that the structural check has no findings.
-fn contents(file: &Vec<u8>) -> BTreeMap<Vec<u8>, BucketEntries> {
+fn contents(file: &Vec<u8>) -> BTreeMap<Vec<u8>, InMemoryBucket> {
     let bolt = BoltFile::open(file).unwrap();
     let mut findings = Findings::default();
     etcd_file::bolt::check(&bolt, &mut NoopVisitor, &mut findings, &mut |_| {
@@ -68,7 +68,7 @@ fn number(n: u64) -> Vec<u8> {
     format!("{n:08}").into_bytes()
 }
 
-fn entries(bucket: &BoltNode) -> BucketEntries {
+fn entries(bucket: &BoltNode) -> InMemoryBucket {
     let BoltNode::Bucket(tree) = bucket else {
         panic!("a bucket")
     };
@@ -86,14 +86,14 @@ fn changed_as_expected(tree: &BoltTree, options: &BoltFileOptions) {
         .iter()
         .map(|(name, bucket)| (name.clone(), entries(bucket)))
         .collect();
-    let members = BucketEntries::from([(b"1a".to_vec(), vec![7; 100])]);
+    let members = InMemoryBucket::from([(b"1a".to_vec(), vec![7; 100])]);
     let changed = apply(&file, |rewrite| {
         rewrite.replace(b"members", members.clone()).unwrap();
         rewrite.append(b"key", b"99999999", b"").unwrap();
-        rewrite.replace(b"new", BucketEntries::new()).unwrap();
+        rewrite.replace(b"new", InMemoryBucket::new()).unwrap();
     });
     expected.insert(b"members".to_vec(), members);
-    expected.insert(b"new".to_vec(), BucketEntries::new());
+    expected.insert(b"new".to_vec(), InMemoryBucket::new());
     expected
         .entry(b"key".to_vec())
         .or_default()
@@ -163,7 +163,7 @@ fn rewrite_handles_no_buckets_and_a_stored_free_list() {
     let file = bolt_file::write(&etcd_tree(500), &options);
     assert!(BoltFile::open(&file).unwrap().meta().freelist.is_some());
     let changed = apply(&file, |rewrite| {
-        rewrite.replace(b"members", BucketEntries::new()).unwrap();
+        rewrite.replace(b"members", InMemoryBucket::new()).unwrap();
     });
     assert_eq!(BoltFile::open(&changed).unwrap().meta().freelist, None);
     changed_as_expected(&etcd_tree(500), &options);
@@ -198,7 +198,7 @@ fn only_the_right_edge_is_written() {
     let bolt = BoltFile::open(&file).unwrap();
     let mut rewrite = BoltRewrite::new(&bolt).unwrap();
     rewrite.append(b"key", b"99999999", b"").unwrap();
-    rewrite.replace(b"members", BucketEntries::new()).unwrap();
+    rewrite.replace(b"members", InMemoryBucket::new()).unwrap();
     let rewritten = rewrite.finish().unwrap();
     assert!(rewritten.written_pages <= 10, "{}", rewritten.written_pages);
 }
@@ -214,7 +214,7 @@ fn a_key_that_is_not_the_last_and_one_that_is_too_long_are_refused() {
             assert!(matches!(error, RewriteError::NotLast { .. }), "{error}");
         }
         for key in [vec![b'9'; 32769], vec![]] {
-            let long = BucketEntries::from([(key, vec![])]);
+            let long = InMemoryBucket::from([(key, vec![])]);
             let error = rewrite.replace(b"meta", long).unwrap_err();
             assert!(matches!(error, RewriteError::KeyLength { .. }), "{error}");
         }

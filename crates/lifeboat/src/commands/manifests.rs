@@ -2,7 +2,7 @@
 
 use crate::cli::{exit_code, output};
 use cluster_client::host_mounts::parse_node_directory;
-use operator::install::manifests::{InstallOptions, InstallTarget, all};
+use operator::install::manifests::{InstallOptions, InstallPlatform, all};
 use operator::install::monitoring::parse_docs_url;
 
 /// Print the Kubernetes manifests that install the operator
@@ -46,10 +46,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let target = match (args.microshift, args.openshift, args.crds) {
-        (true, ..) => InstallTarget::MicroShift,
-        (_, true, true) => InstallTarget::OpenShift,
-        (_, true, false) => InstallTarget::OpenShiftEtcd,
-        _ => InstallTarget::Kubernetes,
+        (true, ..) => InstallPlatform::MicroShift,
+        (_, true, true) => InstallPlatform::OpenShift,
+        (_, true, false) => InstallPlatform::OpenShiftEtcd,
+        _ => InstallPlatform::Kubernetes,
     };
     if !args.crds {
         // A YAML comment, so that the output stays valid where both streams are captured together.
@@ -79,8 +79,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 const UNINSTALL_NOTE: &str = "If you are uninstalling, do not add --crds: that would also delete \
      the lifeboat.etcd.io CRDs and their custom resources.";
 
-fn legacy_warning(target: InstallTarget) -> &'static str {
-    if target == InstallTarget::OpenShiftEtcd {
+fn legacy_warning(target: InstallPlatform) -> &'static str {
+    if target == InstallPlatform::OpenShiftEtcd {
         "if this is a new installation, add --crds. Without it, the operator runs in the \
          openshift-etcd namespace.\n# Existing installations use legacy CRDs, which can block an \
          OpenShift upgrade. To migrate, run `kubectl lifeboat move-resources`."

@@ -10,7 +10,7 @@ use disk::regular_file::read_small;
 use operator::install::etcd_sidecar::{kubeadm_patch, with_sidecar};
 use repository::directory::DEFAULT_ROOT;
 use serde_json::Value;
-use server::SidecarApiCredential;
+use server::SidecarKubeCredential;
 use std::path::PathBuf;
 
 /// Manifests are a few KiB.
@@ -94,7 +94,7 @@ pub(crate) fn create_credential(args: CredentialArgs) -> anyhow::Result<u8> {
         let (config, client) = args.cluster.config_and_client().await?;
         let namespace = default_namespace(false);
         anyhow::Ok(
-            SidecarApiCredential::create(&config, &client, namespace, &args.node_name).await?,
+            SidecarKubeCredential::create(&config, &client, namespace, &args.node_name).await?,
         )
     })?;
     // The backup server connects directly, even if this command used a proxy.

@@ -3,7 +3,7 @@
 //!
 //! Each pod is exempted only from the policies that it violates.
 
-use crate::install::manifests::{InstallOptions, InstallTarget, all};
+use crate::install::manifests::{InstallOptions, InstallPlatform, all};
 use crate::options::{EnabledControllers, OperatorOptions};
 use crate::workloads::cron_job::cron_job;
 use crate::workloads::daemon_set::daemon_set;
@@ -44,7 +44,7 @@ pub fn kyverno_exceptions(kind: KyvernoPolicyKind) -> Vec<Value> {
         };
         let policies = violated_policies(object.pointer(pod).unwrap_or(&Value::Null));
         let app = text("/metadata/labels/app");
-        let namespace = InstallTarget::Kubernetes.namespace();
+        let namespace = InstallPlatform::Kubernetes.namespace();
         let (version, spec) = match kind {
             KyvernoPolicyKind::ClusterPolicy => {
                 let policies = policies.map(|name| json!({"policyName": name, "ruleNames": ["*"]}));
@@ -129,7 +129,7 @@ fn violated_policies(pod: &Value) -> impl Iterator<Item = &'static str> {
 fn workloads() -> Vec<Value> {
     const IMAGE: &str = "etcd-lifeboat";
     const NODE: &str = "node";
-    let namespace = InstallTarget::Kubernetes.namespace();
+    let namespace = InstallPlatform::Kubernetes.namespace();
     // Pods need the most privileges where etcd's files are not owned by root.
     let layout = NodeFileLayout::Talos;
     let cluster = ClusterInfo {
@@ -180,7 +180,7 @@ fn workloads() -> Vec<Value> {
     let installed = all(&InstallOptions {
         image: IMAGE.into(),
         namespace: namespace.into(),
-        target: InstallTarget::Kubernetes,
+        target: InstallPlatform::Kubernetes,
         crds: false,
         monitoring: false,
         node_directories: Vec::new(),

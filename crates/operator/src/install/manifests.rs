@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 
 /// The kind of cluster to install into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InstallTarget {
+pub enum InstallPlatform {
     /// Any cluster other than OpenShift or MicroShift.
     Kubernetes,
     /// MicroShift, which has SecurityContextConstraints but no other OpenShift APIs.
@@ -40,17 +40,17 @@ pub enum InstallTarget {
     OpenShiftEtcd,
 }
 
-impl InstallTarget {
+impl InstallPlatform {
     /// Returns the operator's namespace.
     #[must_use]
     pub fn namespace(self) -> &'static str {
-        default_namespace(self == InstallTarget::OpenShiftEtcd)
+        default_namespace(self == InstallPlatform::OpenShiftEtcd)
     }
 
     fn is_openshift(self) -> bool {
         matches!(
             self,
-            InstallTarget::OpenShift | InstallTarget::OpenShiftEtcd
+            InstallPlatform::OpenShift | InstallPlatform::OpenShiftEtcd
         )
     }
 }
@@ -59,9 +59,9 @@ impl InstallTarget {
 pub struct InstallOptions {
     /// The image of the operator and of the pods that it creates.
     pub image: String,
-    /// The namespace of the operator: [`InstallTarget::namespace`], or a placeholder.
+    /// The namespace of the operator: [`InstallPlatform::namespace`], or a placeholder.
     pub namespace: String,
-    pub target: InstallTarget,
+    pub target: InstallPlatform,
     /// Whether to include the CRDs.
     pub crds: bool,
     /// Whether to add objects for the Prometheus operator.
@@ -87,11 +87,11 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     if install.crds {
         manifests.extend(crd_manifests());
     }
-    if target != InstallTarget::OpenShiftEtcd {
+    if target != InstallPlatform::OpenShiftEtcd {
         manifests.push(namespace(own_namespace, target, install.monitoring));
     }
     // On OpenShift, etcd's static pod belongs to OpenShift's operator, so it cannot have a sidecar.
-    let sidecar = (target == InstallTarget::Kubernetes).then_some(SIDECAR_ACCOUNT);
+    let sidecar = (target == InstallPlatform::Kubernetes).then_some(SIDECAR_ACCOUNT);
     let accounts = [OPERATOR_ACCOUNT, AGENT_ACCOUNT, REQUEST_ACCOUNT];
     for account in accounts.into_iter().chain(sidecar) {
         manifests.push(service_account(account, install));
@@ -126,11 +126,11 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
         let rules = json!([rule("events.k8s.io", &["events"], &["create", "patch"])]);
         grant(Some("default"), account, rules);
     }
-    if target != InstallTarget::Kubernetes {
+    if target != InstallPlatform::Kubernetes {
         manifests.extend(constraints(own_namespace));
     }
     let previous_namespace =
-        (target == InstallTarget::OpenShift).then(|| InstallTarget::OpenShiftEtcd.namespace());
+        (target == InstallPlatform::OpenShift).then(|| InstallPlatform::OpenShiftEtcd.namespace());
     let pods = PodPolicy {
         image: &install.image,
         node_directories: &install.node_directories,
@@ -147,11 +147,11 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
             METRICS_PORT,
             docs,
         ));
-        if target == InstallTarget::OpenShift {
+        if target == InstallPlatform::OpenShift {
             manifests.extend(openshift_discovery(own_namespace));
         }
     }
-    if target == InstallTarget::OpenShift {
+    if target == InstallPlatform::OpenShift {
         manifests
             .iter_mut()
             .for_each(|object| add_name_suffix(object, own_namespace));
@@ -220,7 +220,7 @@ fn crd_manifests() -> Vec<Value> {
 
 /// Builds the namespace. Backup pods mount host paths, which requires the `privileged` Pod Security
 /// level. The API server still warns about violations of `restricted`.
-fn namespace(name: &str, target: InstallTarget, monitoring: bool) -> Value {
+fn namespace(name: &str, target: InstallPlatform, monitoring: bool) -> Value {
     let mut metadata = json!({
         "name": name,
         "labels": {
@@ -238,7 +238,7 @@ fn namespace(name: &str, target: InstallTarget, monitoring: bool) -> Value {
     // OpenShift's Prometheus only monitors namespaces with this label
     // (openshift/cluster-monitoring-operator: assets/prometheus-k8s/prometheus.yaml).
     let labels = metadata.get_mut("labels").and_then(Value::as_object_mut);
-    if let Some(labels) = labels.filter(|_| monitoring && target == InstallTarget::OpenShift) {
+    if let Some(labels) = labels.filter(|_| monitoring && target == InstallPlatform::OpenShift) {
         labels.insert("openshift.io/cluster-monitoring".into(), "true".into());
     }
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
@@ -348,7 +348,7 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
     // an egress rule would itself deny all other egress.
     if let Some(rules) = rules
         .as_object_mut()
-        .filter(|_| install.target == InstallTarget::OpenShiftEtcd)
+        .filter(|_| install.target == InstallPlatform::OpenShiftEtcd)
     {
         rules.insert("policyTypes".into(), json!(["Ingress", "Egress"]));
         let ports = API_SERVER_PORTS.map(|port| json!({"protocol": "TCP", "port": port}));

@@ -64,7 +64,7 @@ pub(crate) fn constraints(namespace: &str) -> [Value; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::manifests::{InstallOptions, InstallTarget, all};
+    use crate::install::manifests::{InstallOptions, InstallPlatform, all};
     use crate::options::{EnabledControllers, OperatorOptions};
     use crate::workloads::cron_job::cron_job;
     use crate::workloads::daemon_set::daemon_set;
@@ -175,7 +175,7 @@ mod tests {
     fn pods(
         platform: Platform,
         layout: NodeFileLayout,
-        target: InstallTarget,
+        target: InstallPlatform,
     ) -> Vec<(&'static str, Value)> {
         let options = OperatorOptions {
             image: "image:1".into(),
@@ -270,12 +270,12 @@ mod tests {
             (
                 Platform::OpenShift,
                 NodeFileLayout::OpenShift,
-                InstallTarget::OpenShift,
+                InstallPlatform::OpenShift,
             ),
             (
                 Platform::MicroShift,
                 NodeFileLayout::MicroShift,
-                InstallTarget::MicroShift,
+                InstallPlatform::MicroShift,
             ),
         ] {
             for (what, pod) in pods(platform, layout, target) {
@@ -296,7 +296,7 @@ mod tests {
         let all = pods(
             Platform::OpenShift,
             NodeFileLayout::OpenShift,
-            InstallTarget::OpenShift,
+            InstallPlatform::OpenShift,
         );
         let (_, server) = all.iter().find(|(what, _)| *what == "DaemonSet").unwrap();
         let refused = scc_violations(&constraints[1], server);

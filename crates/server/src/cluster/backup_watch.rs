@@ -5,7 +5,7 @@
 
 use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
 use crate::cluster::node_backup_status;
-use crate::cluster::sidecar_credential::{SidecarApiCredential, SidecarDir};
+use crate::cluster::sidecar_credential::{SidecarDir, SidecarKubeCredential};
 use crate::state::ServerState;
 use crate::state::inventory::has_passed;
 use crate::supervisor;
@@ -194,7 +194,7 @@ impl BackupWatcher {
     async fn follow_until_renewed(
         &mut self,
         dir: &SidecarDir,
-        credential: &SidecarApiCredential,
+        credential: &SidecarKubeCredential,
         client: Client,
         renewal: &mut tokio::time::Interval,
     ) -> WatchEnd {
@@ -316,7 +316,7 @@ impl BackupWatcher {
         &self,
         dir: &SidecarDir,
         node: &str,
-    ) -> io::Result<(SidecarApiCredential, Client)> {
+    ) -> io::Result<(SidecarKubeCredential, Client)> {
         let read = self.on_disk(dir, |dir| Ok(dir.credential())).await?;
         let credential = read.map_err(|problem| {
             let command =

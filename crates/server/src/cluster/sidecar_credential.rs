@@ -56,7 +56,7 @@ pub(crate) struct SidecarDir(PathBuf);
 
 /// A node-bound token and the details needed to connect to the API server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SidecarApiCredential {
+pub struct SidecarKubeCredential {
     /// The URL of the API server.
     server: String,
     /// The name expected in the API server's certificate, if it differs from the URL's host.
@@ -79,7 +79,7 @@ impl SidecarDir {
         SidecarDir(backups.join(DIRECTORY))
     }
 
-    pub(crate) fn credential(&self) -> Result<SidecarApiCredential, SidecarFileError> {
+    pub(crate) fn credential(&self) -> Result<SidecarKubeCredential, SidecarFileError> {
         let path = self.0.join(CREDENTIAL_FILE);
         let bytes = read_small(&path, MAX_BYTES)
             .map_err(|error| SidecarFileError::ReadCredential(path.clone(), error))?;
@@ -87,7 +87,7 @@ impl SidecarDir {
         serde_json::from_slice(&bytes).map_err(|_| SidecarFileError::InvalidCredential(path))
     }
 
-    pub(crate) fn store_credential(&self, credential: &SidecarApiCredential) -> io::Result<()> {
+    pub(crate) fn store_credential(&self, credential: &SidecarKubeCredential) -> io::Result<()> {
         self.store(CREDENTIAL_FILE, &serde_json::to_vec_pretty(credential)?)
     }
 
@@ -191,14 +191,14 @@ fn token_error(namespace: &str, error: &kube::Error) -> SidecarCredentialError {
     SidecarCredentialError::TokenRefused { namespace, reason }
 }
 
-impl SidecarApiCredential {
+impl SidecarKubeCredential {
     /// Creates a node's credential with the permissions of `client`.
     pub async fn create(
         config: &Config,
         client: &Client,
         namespace: &str,
         node: &str,
-    ) -> Result<SidecarApiCredential, SidecarCredentialError> {
+    ) -> Result<SidecarKubeCredential, SidecarCredentialError> {
         let request = Self::request(config, client, namespace, node);
         tokio::time::timeout(CREATE_TIMEOUT, request).await?
     }
@@ -208,7 +208,7 @@ impl SidecarApiCredential {
         client: &Client,
         namespace: &str,
         node: &str,
-    ) -> Result<SidecarApiCredential, SidecarCredentialError> {
+    ) -> Result<SidecarKubeCredential, SidecarCredentialError> {
         let nodes: Api<Node> = Api::all(client.clone());
         let object = nodes.get_opt(node).await;
         let object = object.map_err(|error| SidecarCredentialError::ReadNode {
@@ -217,7 +217,7 @@ impl SidecarApiCredential {
         })?;
         let object = object.ok_or_else(|| SidecarCredentialError::NodeNotFound(node.into()))?;
         let authorities = config.root_cert.iter().flatten();
-        let new = SidecarApiCredential {
+        let new = SidecarKubeCredential {
             server: config.cluster_url.to_string(),
             tls_server_name: config.tls_server_name.clone(),
             certificate_authorities: authorities.cloned().map(ByteString).collect(),
@@ -265,7 +265,7 @@ impl SidecarApiCredential {
     pub(crate) async fn renew(
         &self,
         client: &Client,
-    ) -> Result<SidecarApiCredential, SidecarCredentialError> {
+    ) -> Result<SidecarKubeCredential, SidecarCredentialError> {
         let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &self.namespace);
         let request = TokenRequest {
             spec: TokenRequestSpec {
@@ -285,7 +285,7 @@ impl SidecarApiCredential {
             .await;
         let response = response.map_err(|error| token_error(&self.namespace, &error))?;
         let status = response.status.ok_or(SidecarCredentialError::NoToken)?;
-        Ok(SidecarApiCredential {
+        Ok(SidecarKubeCredential {
             token: status.token,
             issued_at: Timestamp::now(),
             expires_at: status.expiration_timestamp.0,
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn renewal_scales_with_token_lifetime() {
         let issued_at: Timestamp = "2026-11-27T12:00:00Z".parse().unwrap();
-        let of = |hours| SidecarApiCredential {
+        let of = |hours| SidecarKubeCredential {
             server: String::new(),
             tls_server_name: None,
             certificate_authorities: Vec::new(),

@@ -12,4 +12,4 @@ mod tree_right_edge;
 
 pub use bucket_appender::{BucketAppender, PagesToWrite};
 pub use error::{BoltRewriteOutput, RewriteError};
-pub use replace_buckets::{BoltRewrite, BucketEntries};
+pub use replace_buckets::{BoltRewrite, InMemoryBucket};

@@ -7,7 +7,7 @@ use crate::bolt::BoltFile;
 use std::collections::BTreeMap;
 
 /// The contents of a bucket that is small enough to hold in memory.
-pub type BucketEntries = BTreeMap<Vec<u8>, Vec<u8>>;
+pub type InMemoryBucket = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// An element of the root bucket. A bucket's value is its header, plus its page if inline.
 struct RootElement {
@@ -57,8 +57,8 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
 
     /// Reads a small top-level bucket from the file, ignoring pending changes. A missing bucket
     /// reads as empty.
-    pub fn read(&self, name: &[u8]) -> Result<BucketEntries, RewriteError> {
-        let mut entries = BucketEntries::new();
+    pub fn read(&self, name: &[u8]) -> Result<InMemoryBucket, RewriteError> {
+        let mut entries = InMemoryBucket::new();
         let Some(mut cursor) = self.bolt.cursor(name)? else {
             return Ok(entries);
         };
@@ -85,7 +85,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
     }
 
     /// Creates a top-level bucket or replaces its contents.
-    pub fn replace(&mut self, name: &[u8], entries: BucketEntries) -> Result<(), RewriteError> {
+    pub fn replace(&mut self, name: &[u8], entries: InMemoryBucket) -> Result<(), RewriteError> {
         let leaves: Vec<_> = entries.into_iter().map(LeafElement::from_entry).collect();
         let sequence = self.sequence(name);
         let value = self.new.bucket(&leaves, sequence)?;
