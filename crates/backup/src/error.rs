@@ -13,7 +13,6 @@ use std::time::Duration;
 use text::display::mib;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum BackupRunError {
     #[error(transparent)]
     Member(#[from] MemberError),
@@ -142,7 +141,6 @@ impl BackupRunError {
     }
 
     /// Returns whether an immediate retry would fail the same way and only add load on the member.
-    #[must_use]
     pub fn should_skip_retry(&self) -> bool {
         // The run has already retried an incomplete snapshot.
         matches!(
@@ -154,7 +152,6 @@ impl BackupRunError {
         )
     }
 
-    #[must_use]
     pub fn reason(&self) -> FailureReason {
         match self {
             Self::Member(_) | Self::Defragmentation => FailureReason::Member,

@@ -108,7 +108,6 @@ pub enum BackupRunEvent {
 }
 
 impl BackupRunEvent {
-    #[must_use]
     pub fn is_warning(&self) -> bool {
         !matches!(
             self,

@@ -56,7 +56,6 @@ impl RollingDiskBudget {
         updated
     }
 
-    #[must_use]
     pub fn max_bytes(&self) -> u64 {
         let highest = self.highest.iter().copied().max();
         highest.unwrap_or_default().min(MAX_BYTES)

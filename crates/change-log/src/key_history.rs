@@ -77,7 +77,6 @@ impl<'f> LogHistory<'f> {
     }
 
     /// Returns the segment names in order. There may be gaps between them.
-    #[must_use]
     pub fn segments(&self) -> &[SegmentName] {
         &self.names
     }

@@ -66,13 +66,11 @@ impl<'r> LogRecord<'r> {
     }
 
     /// Decodes the numeric fields and the location of the value in `stored`.
-    #[must_use]
     pub fn key_value(&self) -> KeyValue {
         decode(self.stored).unwrap_or_default()
     }
 
     /// Returns the value, or `None` for a deletion or a value that was too large for the log.
-    #[must_use]
     pub fn value(&self) -> Option<&'r [u8]> {
         (self.kind == LogRecordKind::Put).then(|| part(self.stored, self.key_value().value))
     }

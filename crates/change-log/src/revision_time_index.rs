@@ -22,7 +22,6 @@ pub struct RevisionTimeBounds {
 impl RevisionTimeBounds {
     /// Returns the second in which the change was made, if the marks are as close as those of a
     /// watch.
-    #[must_use]
     pub fn second(&self) -> Option<Timestamp> {
         let (after, until) = self.after.zip(self.until)?;
         let start = until.at.checked_sub(SignedDuration::from_secs(1)).ok()?;

@@ -26,7 +26,6 @@ const FIRST_REVISION: i64 = 1;
 const MAX_LEASES: usize = 1 << 19;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RollForwardError {
     #[error("cannot use the change log: {0}")]
     Segment(#[from] MultiSegmentError),
@@ -300,13 +299,11 @@ impl RollForwardChanges {
     }
 
     /// Returns the leases of the changed keys that exist at the target revision.
-    #[must_use]
     pub fn leases(&self) -> &BTreeSet<i64> {
         &self.leases
     }
 
     /// Returns the key prefixes that the log omits. These keys keep their state from the database.
-    #[must_use]
     pub fn omitted_prefixes(&self) -> &[String] {
         &self.omitted
     }

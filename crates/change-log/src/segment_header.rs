@@ -69,7 +69,6 @@ pub struct SegmentHeader {
 
 impl SegmentHeader {
     /// Returns the segment's name, or `None` if the header has no marks or is invalid.
-    #[must_use]
     pub fn name(&self) -> Option<SegmentName> {
         let position = |text: &str| text.parse::<LogPosition>().ok();
         Some(SegmentName {

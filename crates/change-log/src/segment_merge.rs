@@ -126,7 +126,6 @@ impl<'s, 'f> MultiSegmentCursor<'s, 'f> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MergeError {
     #[error(transparent)]
     Segment(#[from] MultiSegmentError),

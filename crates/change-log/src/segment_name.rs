@@ -36,14 +36,12 @@ pub struct SegmentName {
 
 impl SegmentName {
     /// Returns a key that sorts segments in the order in which they were logged.
-    #[must_use]
     pub fn sort_key(&self) -> (IncarnationId, LogPosition, LogPosition) {
         (self.incarnation, self.after, self.to)
     }
 
     /// Returns whether there is no gap before `next`. The two can overlap if this segment was
     /// temporarily unreadable.
-    #[must_use]
     pub fn is_followed_by(&self, next: &SegmentName) -> bool {
         self.incarnation == next.incarnation && self.to >= next.after
     }

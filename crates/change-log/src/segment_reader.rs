@@ -105,7 +105,6 @@ impl<'f> Segment<'f> {
         Ok((head, blocks))
     }
 
-    #[must_use]
     pub fn head(&self) -> &SegmentHeader {
         &self.head
     }
@@ -226,7 +225,6 @@ pub struct SegmentCursor<'s, 'f> {
 
 impl SegmentCursor<'_, '_> {
     /// Returns the current record, or `None` at the end.
-    #[must_use]
     pub fn current(&self) -> Option<LogRecord<'_>> {
         self.location.as_ref()?.record(&self.block)
     }
@@ -268,7 +266,6 @@ impl SegmentCursor<'_, '_> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SegmentError {
     #[error("read failed: {0}")]
     Read(#[from] io::Error),

@@ -77,7 +77,6 @@ impl<'w> SegmentWriter<'w> {
     }
 
     /// Returns the leases of the records pushed so far.
-    #[must_use]
     pub fn leases(&self) -> &BTreeSet<i64> {
         &self.leases
     }

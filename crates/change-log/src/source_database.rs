@@ -26,7 +26,6 @@ const META_KEYS: [&[u8]; 4] = [
 
 /// An error from reading changes out of a database or writing them to the log.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum IngestError {
     #[error("cannot read the database: {0}")]
     Open(#[from] BoltOpenError),
@@ -48,7 +47,6 @@ pub enum IngestError {
 
 impl IngestError {
     /// Returns whether the database is corrupt, in which case retrying will not help.
-    #[must_use]
     pub fn is_corruption(&self) -> bool {
         match self {
             IngestError::Open(error) => !matches!(error, BoltOpenError::Failed(_)),
@@ -129,14 +127,12 @@ impl<'f> SourceDatabase<'f> {
         Ok(self.bolt.cursor(KEY_BUCKET)?)
     }
 
-    #[must_use]
     pub fn progress(&self) -> RaftProgress {
         self.progress
     }
 
     /// Returns the compaction position. Up to there, only the newest change of each live key
     /// remains.
-    #[must_use]
     pub fn compacted(&self) -> LogPosition {
         LogPosition::end_of(self.compacted)
     }
@@ -215,7 +211,6 @@ impl<'f> SourceDatabase<'f> {
 
     /// Returns whether the Raft index allows this database and the segment to be from one
     /// incarnation. The index never decreases, and each entry creates at most one revision.
-    #[must_use]
     pub fn is_raft_consistent_with(&self, header: &SegmentHeader) -> bool {
         let entries = i128::from(header.progress.index) - i128::from(self.progress.index);
         let revision = self.revision().unwrap_or(i64::MAX);

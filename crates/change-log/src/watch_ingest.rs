@@ -113,7 +113,6 @@ impl WatchResponse {
 
 impl WatchedChange {
     /// Returns the position of the log once it has this change.
-    #[must_use]
     pub fn position(&self) -> LogPosition {
         if self.ends_revision {
             LogPosition::end_of(self.revision.main)
@@ -157,7 +156,6 @@ impl WatchContinuityCheck {
     }
 
     /// Returns whether every change up to and including `revision` has been accepted.
-    #[must_use]
     pub fn has_reached(&self, revision: i64) -> bool {
         self.unconfirmed.is_none() && self.position.last_complete_revision() >= revision
     }
@@ -226,18 +224,15 @@ impl WatchBatch {
         }
     }
 
-    #[must_use]
     pub fn start(&self) -> IngestStart {
         self.start
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.batch.is_empty()
     }
 
     /// Returns whether the batch has to be written before another change is added.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.batch.memory_bytes() + self.lookups.memory_bytes >= MAX_BATCH_BYTES
     }
@@ -314,7 +309,6 @@ impl WatchBatch {
     }
 
     /// Returns the leases whose TTL has not been supplied yet.
-    #[must_use]
     pub fn unknown_leases(&self) -> Vec<i64> {
         let leases = self.lookups.leases.iter();
         let unknown = leases.filter(|(_, ttl)| **ttl == LeaseTtl::Unknown);

@@ -33,13 +33,11 @@ impl BackupSettings {
     }
 
     /// Returns whether the schedule and retention are valid for a `Backup` with this name.
-    #[must_use]
     pub fn is_valid(&self, name: &str) -> bool {
         validate(name, &self.spec).is_ok() && parse_tiered_retention(&self.annotations).is_ok()
     }
 }
 
-#[must_use]
 pub fn is_setting(key: &str) -> bool {
     key.starts_with("lifeboat.etcd.io/") && ![REQUESTED_AT, FOLLOW_OPENSHIFT].contains(&key)
 }
@@ -51,7 +49,6 @@ pub fn follow_only(uid: &str) -> String {
     format!("{UID_PREFIX}{uid}")
 }
 
-#[must_use]
 pub fn is_follow_only(value: &str) -> bool {
     value.starts_with(UID_PREFIX)
 }

@@ -27,7 +27,6 @@ const DEFAULT_TIMEOUTS: RequestTimeouts = RequestTimeouts {
 };
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ConnectError {
     #[error(transparent)]
     Setting(#[from] InvalidClientConfig),

@@ -82,7 +82,6 @@ impl LeaderLease {
     }
 
     /// Returns whether this replica may write.
-    #[must_use]
     pub fn is_held(&self) -> bool {
         let renewed = self.renewed.lock().ok().and_then(|at| *at);
         renewed.is_some_and(|at| at.elapsed() < RENEW_DEADLINE)

@@ -9,7 +9,6 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum FileOpenError {
     #[error("cannot open {path}: {source}")]
     Open { path: PathBuf, source: io::Error },
@@ -146,13 +145,11 @@ impl RegularFile {
     }
 
     /// Returns the size that the file had when it was opened.
-    #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.stamp.size_bytes
     }
 
     /// Returns true if the file was modified since it was opened.
-    #[must_use]
     pub fn was_modified(&self) -> bool {
         self.file
             .metadata()

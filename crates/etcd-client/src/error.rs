@@ -10,7 +10,6 @@ use std::time::Duration;
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MemberError {
     #[error("endpoint {endpoint:?}: {problem}")]
     Endpoint { endpoint: String, problem: String },
@@ -58,13 +57,11 @@ pub enum MemberError {
 
 impl MemberError {
     /// Returns true if nothing listens at the endpoint, which means that etcd is not running.
-    #[must_use]
     pub fn is_refused_connection(&self) -> bool {
         matches!(self, MemberError::Dial { refused: true, .. })
     }
 
     /// Returns true if the request timed out, so the member may merely be slow.
-    #[must_use]
     pub fn is_timeout(&self) -> bool {
         matches!(
             self,
@@ -73,7 +70,6 @@ impl MemberError {
     }
 
     /// Returns true if the connection failed or broke, as it does when the member restarts.
-    #[must_use]
     pub fn is_disconnection(&self) -> bool {
         use tonic::Code::{Cancelled, Unavailable};
         match self {
@@ -86,26 +82,22 @@ impl MemberError {
         }
     }
 
-    #[must_use]
     pub fn is_full_disk(&self) -> bool {
         self.message_contains("no space left on device")
     }
 
     /// Returns true if the cluster rejects a new member because an existing one is disconnected or
     /// connected too recently (etcd-io/etcd: `api/v3rpc/rpctypes/error.go`).
-    #[must_use]
     pub fn is_unhealthy_cluster(&self) -> bool {
         self.message_contains("etcdserver: unhealthy cluster")
     }
 
     /// Returns true if authentication is enabled and no user was given (`ErrGRPCUserEmpty`).
-    #[must_use]
     pub fn needs_user(&self) -> bool {
         self.message_contains("etcdserver: user name is empty")
     }
 
     /// Returns true if the user is unknown or the password is wrong (`ErrGRPCAuthFailed`).
-    #[must_use]
     pub fn is_wrong_password(&self) -> bool {
         self.message_contains("etcdserver: authentication failed")
     }

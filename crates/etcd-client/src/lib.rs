@@ -124,7 +124,6 @@ impl MemberClient {
         Ok(member)
     }
 
-    #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }

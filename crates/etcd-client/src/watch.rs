@@ -25,7 +25,6 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// The reason that a watch ended.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum WatchError {
     #[error(transparent)]
     Member(#[from] MemberError),

@@ -182,7 +182,6 @@ impl<F: Fn() -> io::Result<Box<dyn ScratchStorage>>> ScratchFileFactory for F {
 
 /// An I/O error or cancellation. The file may be either intact or corrupt.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum FileAccessError {
     #[error("cannot read at offset {offset_bytes}: {source}")]
     Read {

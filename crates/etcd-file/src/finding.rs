@@ -126,13 +126,11 @@ impl Findings {
     }
 
     /// Returns the total number of errors.
-    #[must_use]
     pub fn errors(&self) -> u64 {
         self.errors
     }
 
     /// Returns the total number of warnings.
-    #[must_use]
     pub fn warnings(&self) -> u64 {
         self.warnings
     }

@@ -34,14 +34,12 @@ impl NewClusterMember {
     }
 
     /// Returns the key in the `members` bucket: the hexadecimal ID without leading zeros.
-    #[must_use]
     pub fn key(&self) -> Vec<u8> {
         format!("{:x}", self.id).into_bytes()
     }
 
     /// Returns the value in the `members` bucket, which is also the context of the raft entry that
     /// adds the member.
-    #[must_use]
     pub fn json(&self) -> Vec<u8> {
         let name = match self.name.as_str() {
             "" => String::new(),

@@ -72,7 +72,6 @@ struct Downgrade {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DatabaseInfoError {
     #[error(transparent)]
     Read(#[from] RewriteError),

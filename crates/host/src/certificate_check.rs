@@ -68,7 +68,6 @@ pub fn check_certificate(
 }
 
 /// Returns whether the first certificate in a file is known to have expired.
-#[must_use]
 pub fn has_expired(file: &str, now_seconds: u64) -> bool {
     let expired = || {
         let chain = read(file).ok()?;

@@ -41,7 +41,6 @@ impl HostRoot<'_> {
 
     /// Returns whether an individually mounted file was replaced on the host. The pod then still
     /// sees the old, unlinked file.
-    #[must_use]
     pub fn is_replaced(&self, path: &str) -> bool {
         std::fs::metadata(self.resolve(path)).is_ok_and(|file| file.nlink() == 0)
     }

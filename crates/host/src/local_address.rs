@@ -3,7 +3,6 @@
 use etcd_client::parse_url_host;
 use std::net::{IpAddr, UdpSocket};
 
-#[must_use]
 pub fn is_local_endpoint(endpoint: &str) -> bool {
     let host = parse_url_host(endpoint);
     match host.parse::<IpAddr>() {

@@ -48,7 +48,6 @@ impl KubeClientFactory {
         })
     }
 
-    #[must_use]
     pub fn settings(&self) -> &ConnectionSettings {
         &self.settings
     }

@@ -7,7 +7,6 @@ use std::io;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     #[error("cannot read {subject} {}: {error}", path.display())]
     Read {

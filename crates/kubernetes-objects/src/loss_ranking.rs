@@ -53,7 +53,6 @@ pub fn loss_rank(object: &ObjectIdentity) -> Option<usize> {
 }
 
 /// Returns whether two values differ outside `status`. An unreadable value counts as changed.
-#[must_use]
 pub fn is_user_change(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
     let read = |value: Option<&[u8]>| stored::read(value?, 0).ok();
     let (Some(from), Some(to)) = (read(from), read(to)) else {

@@ -103,7 +103,6 @@ impl ObjectSelection {
     }
 
     /// Returns the sorted key prefixes of the selection. None is a prefix of another.
-    #[must_use]
     pub fn prefixes(&self) -> Vec<Vec<u8>> {
         let of_part = |part: &ResourceSelector| {
             let of_root = |root: &String| match &part.resource {
@@ -132,7 +131,6 @@ impl ObjectSelection {
     }
 
     /// Returns the selected object's key under each root, or `None` if several objects can match.
-    #[must_use]
     pub fn single_object_keys(&self) -> Option<Vec<Vec<u8>>> {
         match self.parts.as_slice() {
             [

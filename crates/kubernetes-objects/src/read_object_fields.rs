@@ -82,7 +82,6 @@ pub fn written_by(value: &[u8]) -> Option<String> {
 }
 
 /// Returns whether the object has a `deletionTimestamp`.
-#[must_use]
 pub fn is_terminating(value: &[u8]) -> bool {
     if value.starts_with(b"{") {
         let metadata = json_metadata(value);

@@ -159,7 +159,6 @@ impl ResourceType {
 
     /// Matches the names that kubectl accepts, such as `deployments`, `deployment`, `deploy`,
     /// `Deployment` or `deployments.apps`.
-    #[must_use]
     pub fn is_named(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         let matches_name = |name: &str| {

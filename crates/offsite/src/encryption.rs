@@ -14,7 +14,6 @@ const COMPRESSION_LEVEL: i32 = 3;
 const MAX_KEY_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum EncryptionKeyError {
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
@@ -258,7 +257,6 @@ impl ObjectEncoder {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum OffsiteDecodeError {
     #[error("the object is encrypted; a private key is required")]
     NoKey,

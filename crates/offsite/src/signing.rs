@@ -39,7 +39,6 @@ impl ManifestSigner {
     }
 
     /// Returns the public key in hex.
-    #[must_use]
     pub fn public_key_hex(&self) -> String {
         hex(self.0.public_key().as_ref())
     }

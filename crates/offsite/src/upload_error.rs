@@ -8,7 +8,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum UploadError {
     #[error(transparent)]
     Store(#[from] StoreError),

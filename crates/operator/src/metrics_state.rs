@@ -57,7 +57,6 @@ impl SharedMetricsState {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    #[must_use]
     pub fn snapshot(&self) -> OperatorMetricsState {
         self.lock().clone()
     }

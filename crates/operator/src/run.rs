@@ -22,7 +22,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum OperatorError {
     /// Another replica may hold the lease, so this one must not write.
     #[error("lost the lease: {0}")]

@@ -279,7 +279,6 @@ impl ControlPlane {
 
 impl ComponentLauncher {
     /// Returns the manifest path or unit name, for messages.
-    #[must_use]
     pub fn name(&self) -> String {
         match self {
             ComponentLauncher::Manifest(file) => format!("{MANIFESTS_DIR}/{file}"),

@@ -19,7 +19,6 @@ const LAST_WITH_SNAPSHOT: EtcdVersion = EtcdVersion { major: 3, minor: 7 };
 const NEWEST: EtcdVersion = EtcdVersion { major: 3, minor: 8 };
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum UnsupportedEtcdVersion {
     #[error(
         "--etcd-version {found:?} is not supported; expected a version from {OLDEST} to \
@@ -69,7 +68,6 @@ impl FromStr for EtcdVersion {
 
 impl EtcdVersion {
     /// Returns whether this version reads or writes Raft snapshot files.
-    #[must_use]
     pub fn has_snapshot_file(self) -> bool {
         self <= LAST_WITH_SNAPSHOT
     }

@@ -175,7 +175,6 @@ impl LocatedEtcd {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum PlatformError {
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },

@@ -108,14 +108,12 @@ impl RancherServerConfig {
         })
     }
 
-    #[must_use]
     pub fn has_default_data_dir(&self) -> bool {
         self.data_dir == default_data_dir(self.name)
     }
 
     /// Builds the shell command that resets the cluster to this server alone. It reuses the unit's
     /// command and environment, minus any setting that joins another server.
-    #[must_use]
     pub fn reset_command(&self) -> String {
         let files = self.environment_files.iter();
         let mut text: String = files
@@ -226,7 +224,6 @@ pub fn bootstrap_key(token: &str) -> String {
 /// Returns true if the arguments recorded on a Node object set `--profile`. With a profile, etcd
 /// runs as a dedicated user that owns its files (rancher/rke2:
 /// `pkg/executor/staticpod/staticpod.go`; k3s-io/k3s: `pkg/nodeconfig/nodeconfig.go`).
-#[must_use]
 pub fn has_profile(node_args: &str) -> bool {
     let words: Vec<String> = serde_json::from_str(node_args).unwrap_or_default();
     let mut words = words.iter().skip_while(|word| *word != "--profile");

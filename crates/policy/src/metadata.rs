@@ -27,7 +27,6 @@ pub const ON_DEMAND: &str = "on-demand";
 pub const V2_DATA_NOTE: &str = "etcd has data in its old API v2. No snapshot contains it, and etcd 3.6 does not start with it. If a program still needs it, let that program keep it elsewhere. Else delete it";
 
 /// Returns whether `name` is a valid name for a `Backup` resource, that is, a lowercase DNS name.
-#[must_use]
 pub fn is_valid_origin(name: &str) -> bool {
     const MAX_BYTES: usize = 253;
     let is_label = |label: &str| {
@@ -138,7 +137,6 @@ pub struct BackupMetadata {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MetadataError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
@@ -165,7 +163,6 @@ impl BackupMetadata {
     }
 
     /// Returns the bytes written for this backup, excluding shared pages.
-    #[must_use]
     pub fn written_on_disk_bytes(&self) -> u64 {
         let snapshot_bytes = self.snapshot.file_bytes().unwrap_or_default();
         match self.changed_bytes {
@@ -177,13 +174,11 @@ impl BackupMetadata {
     }
 
     /// Returns why the backup does not count as verified.
-    #[must_use]
     pub fn problem(&self) -> Option<&str> {
         self.damage.as_deref().or(self.source_defect())
     }
 
     /// Returns what was already wrong with the snapshot when etcd sent it.
-    #[must_use]
     pub fn source_defect(&self) -> Option<&str> {
         self.incomplete
             .as_deref()
@@ -306,13 +301,11 @@ impl SnapshotMetadata {
     ///
     /// Before etcd 3.5.16, compaction removes a final tombstone, which lowers the last record's
     /// revision. An empty etcd is at revision 1 (`server/storage/mvcc/kvstore.go`, `NewStore`).
-    #[must_use]
     pub fn reached_revision(&self) -> i64 {
         self.revision.max(self.compact_revision).max(1)
     }
 
     /// Returns the file length, or `None` if the recorded size is impossibly large.
-    #[must_use]
     pub fn file_bytes(&self) -> Option<u64> {
         const TRAILER_BYTES: u64 = 32;
         self.file_bytes
@@ -372,7 +365,6 @@ macro_rules! words {
 
         impl $name {
             /// Returns the value as it is stored and displayed.
-            #[must_use]
             pub fn name(&self) -> &str {
                 match self {
                     $($name::$variant => $word,)*

@@ -122,7 +122,6 @@ fn with_most_data<'c>(
 
 /// Returns whether the current incarnation has lasted a day, after which scripts get its data
 /// instead of its predecessor's.
-#[must_use]
 pub fn is_settled(candidates: &[BackupCandidate]) -> bool {
     let Some(newest) = candidates.iter().max_by_key(|backup| backup.order()) else {
         return false;

@@ -25,7 +25,6 @@ pub struct PlatformRestoreAdvice {
 pub struct NotConfirmed(pub String);
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecoveryError {
     #[error("{}", .0.text)]
     PlatformManaged(PlatformRestoreAdvice),

@@ -195,7 +195,6 @@ impl LocalNode {
         }
     }
 
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.control_plane.member.name
     }
@@ -244,7 +243,6 @@ impl LocalNode {
         })
     }
 
-    #[must_use]
     pub fn data_dir(&self) -> &Path {
         Path::new(&self.control_plane.member.data_dir)
     }

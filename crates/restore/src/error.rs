@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 
 /// A failed restore. Nothing was changed unless the message says so.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RestoreError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
@@ -158,7 +157,6 @@ pub enum RestoreError {
 
 impl RestoreError {
     /// Describes the problem and its path, without advice that applies only to `restore`.
-    #[must_use]
     pub fn cause(&self) -> String {
         match self {
             RestoreError::Corrupt { path, problem } => {
@@ -169,7 +167,6 @@ impl RestoreError {
     }
 
     /// Describes the problem without advice, for lists in which the next entry is the alternative.
-    #[must_use]
     pub fn reason(&self) -> String {
         match self {
             RestoreError::Corrupt { problem, .. } | RestoreError::CorruptBackup { problem, .. } => {

@@ -133,13 +133,11 @@ impl RestorePlan {
         SourceCheckOptions::from_settings(&self.settings).verify_integrity(&self.source, monitor)
     }
 
-    #[must_use]
     pub fn source(&self) -> &RestoreSource {
         &self.source
     }
 
     /// Returns the initial revision of the restored cluster, including any bump.
-    #[must_use]
     pub fn revision(&self) -> i64 {
         let current = self.facts.current_revision;
         self.target

@@ -4,7 +4,6 @@ use etcd_file::new_cluster::DatabaseInfo;
 
 /// A cluster state that must not be carried into a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RestoreRefusal {
     /// Holds the IDs of the affected members, in hex.
     #[error("the database contains a CORRUPT alarm for member {}, whose data differed from the \

@@ -35,7 +35,6 @@ pub struct LatestBackup {
 
 impl LatestBackup {
     /// Returns the name and description of each candidate. Scripts get the first one.
-    #[must_use]
     pub fn options(&self) -> Vec<(&str, String)> {
         let described =
             |entry: &RepositoryEntry| entry.metadata().map(describe_backup).unwrap_or_default();
@@ -67,7 +66,6 @@ pub fn describe_backup(record: &BackupMetadata) -> String {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SelectSnapshotError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),

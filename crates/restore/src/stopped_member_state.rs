@@ -81,7 +81,6 @@ impl StoppedMemberState {
     }
 
     /// Returns whether the member had been removed from its cluster.
-    #[must_use]
     pub fn was_removed(&self) -> bool {
         let membership = self.facts.membership.as_ref();
         membership.is_some_and(|all| all.removed.iter().any(|id| Some(*id) == self.member_id))
@@ -114,7 +113,6 @@ fn newest_database(
 }
 
 /// Returns whether a process holds the lock on the database in `data_dir`.
-#[must_use]
 pub fn is_locked(data_dir: &Path) -> bool {
     let db = File::open(data_dir.join(DB_FILE));
     db.is_ok_and(|db| {

@@ -110,13 +110,11 @@ impl ChangeHistory {
     }
 
     /// Returns the directory for results that do not fit in memory.
-    #[must_use]
     pub fn scratch(&self) -> &ScratchDir {
         &self.scratch
     }
 
     /// Returns the time range that the log covers, or `None` if there is no log.
-    #[must_use]
     pub fn time_range(&self) -> Option<(Timestamp, Timestamp)> {
         let (since, _) = self.spans.first()?.time_range()?;
         let (_, until) = self.spans.last()?.time_range()?;
@@ -137,7 +135,6 @@ impl ChangeHistory {
     }
 
     /// Returns the periods in which changes are missing or a new incarnation began.
-    #[must_use]
     pub fn gaps(&self) -> Vec<HistoryGap> {
         let within = self.spans.iter().flat_map(|span| {
             let names = span.history.segments();

@@ -11,7 +11,6 @@ use restore::RestoreError;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StateViewError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),

@@ -230,7 +230,6 @@ impl StateView {
     }
 
     /// Returns the snapshot that is read. The other files in its backup are from the same time.
-    #[must_use]
     pub fn source(&self) -> &RestoreSource {
         &self.source
     }

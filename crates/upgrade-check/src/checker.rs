@@ -200,7 +200,6 @@ impl UpgradeChecker {
 
     /// Returns the resource whose earlier states show whether a problem persists, by its storage
     /// name, and how far back to read.
-    #[must_use]
     pub fn needed_history(&self) -> Option<(&'static str, Timestamp)> {
         let at = self.survey.input.at;
         let since = at.checked_sub(RESTART_GRACE_PERIOD).unwrap_or(at);

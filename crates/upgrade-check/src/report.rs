@@ -36,12 +36,10 @@ pub struct UpgradeReport {
 
 impl UpgradeReport {
     /// Returns whether the target version is covered and no finding blocks the upgrade.
-    #[must_use]
     pub fn is_unblocked(&self) -> bool {
         self.is_known && self.blocking_count() == 0
     }
 
-    #[must_use]
     pub fn blocking_count(&self) -> usize {
         self.findings.iter().filter(|other| other.blocks).count()
     }

@@ -213,7 +213,6 @@ impl ChangeFeedFollower {
 
     /// Returns whether etcd's history has a break that no segment records yet. A gap or a new
     /// incarnation is only recorded together with the next change.
-    #[must_use]
     pub fn has_unrecorded_break(&self) -> bool {
         let start = self.batch.start();
         self.end

@@ -57,13 +57,11 @@ impl<'f> KeyIndex<'f> {
         Ok(index)
     }
 
-    #[must_use]
     pub fn incarnation(&self) -> IncarnationId {
         self.header.incarnation
     }
 
     /// Returns the position up to which all records are indexed.
-    #[must_use]
     pub fn up_to(&self) -> LogPosition {
         self.header.up_to
     }
@@ -108,7 +106,6 @@ impl<'f> KeyIndex<'f> {
     }
 
     /// Returns whether enough has changed that the base table should be rewritten.
-    #[must_use]
     pub fn needs_rewrite(&self) -> bool {
         let threshold = (self.base.entries / 8) as usize;
         self.is_spilled || self.recent.len() > threshold.clamp(MIN_RECENT, MAX_RECENT)

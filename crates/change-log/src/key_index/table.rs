@@ -21,7 +21,6 @@ pub struct KeyIndexValue {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum KeyIndexError {
     #[error("cannot read the key index: {0}")]
     Read(#[from] io::Error),

@@ -101,7 +101,6 @@ impl PlacementAnnotations {
 }
 
 /// Returns whether the operator runs the backup servers. An invalid annotation counts as yes.
-#[must_use]
 pub fn has_server_pods(annotations: &BTreeMap<String, String>) -> bool {
     annotations
         .get(SERVERS)

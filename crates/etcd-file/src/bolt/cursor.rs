@@ -6,7 +6,6 @@ use crate::FileAccessError;
 use crate::finding::Finding;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CursorError {
     #[error(transparent)]
     Failed(#[from] FileAccessError),

@@ -33,7 +33,6 @@ pub struct MetaPage {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MetaPageError {
     #[error("meta page is truncated")]
     Truncated,

@@ -29,7 +29,6 @@ pub struct BoltFile<'a> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum BoltOpenError {
     #[error(transparent)]
     Failed(#[from] FileAccessError),
@@ -105,14 +104,12 @@ impl<'a> BoltFile<'a> {
     }
 
     /// Returns the valid meta with the higher transaction ID.
-    #[must_use]
     pub fn meta(&self) -> &MetaPage {
         &self.meta
     }
 
     /// Returns the high-water mark times the page size, which is the exact size of a snapshot
     /// without its trailer.
-    #[must_use]
     pub fn logical_bytes(&self) -> u64 {
         // Cannot overflow: `open` has checked that this is at most the size of the file.
         self.meta.high_water_mark * u64::from(self.meta.page_size)

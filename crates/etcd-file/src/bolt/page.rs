@@ -382,7 +382,6 @@ impl<'a> ElementValue<'a> {
         ElementValue(Inner::Whole(bytes))
     }
 
-    #[must_use]
     pub fn len(&self) -> u64 {
         match &self.0 {
             Inner::Whole(bytes) => bytes.len() as u64,
@@ -390,13 +389,11 @@ impl<'a> ElementValue<'a> {
         }
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Returns the bytes if they are all in memory, which is always true up to 64 KiB.
-    #[must_use]
     pub fn in_memory(&self) -> Option<&[u8]> {
         match &self.0 {
             Inner::Whole(bytes) => Some(bytes),

@@ -8,7 +8,6 @@ use crate::new_cluster::DatabaseInfoError;
 use crate::raft::{WalError, WalTailProblem};
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum KeyspaceError {
     #[error(transparent)]
     Open(#[from] BoltOpenError),

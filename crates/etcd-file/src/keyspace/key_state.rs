@@ -97,7 +97,6 @@ impl KeyMetadata {
     }
 
     /// Returns whether both records look the same to a client.
-    #[must_use]
     pub fn is_same_version(&self, other: &Self) -> bool {
         let metadata = |state: &Self| {
             let modified = state.mod_revision.main;

@@ -14,7 +14,6 @@ use crate::{FileAccessError, ProgressCallback};
 use crc32c::crc32c_append;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum HashKvError {
     #[error(transparent)]
     Records(#[from] KeyBucketError),

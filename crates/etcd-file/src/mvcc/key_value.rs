@@ -32,7 +32,6 @@ pub struct KeyValue {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum KeyValueDecodeError {
     #[error("malformed record at byte {at_bytes}: {problem}")]
     Malformed {
@@ -116,7 +115,6 @@ impl KeyValue {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum KeyBucketError {
     #[error(transparent)]
     Cursor(#[from] CursorError),

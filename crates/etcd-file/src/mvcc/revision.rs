@@ -47,7 +47,6 @@ pub struct RevisionKey {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ParseRevisionError {
     #[error("revision is {found} bytes, expected {REVISION_BYTES} (or one more for a tombstone)")]
     Length { found: usize },

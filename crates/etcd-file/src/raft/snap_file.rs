@@ -90,7 +90,6 @@ impl<T> Node<T> {
 
 /// Returns whether a `.snap` file holds data that prevents etcd 3.6 from starting, or `None` if it
 /// is corrupt (etcd-io/etcd: `server/etcdserver/api/membership/storev2.go`, `IsMetaStoreOnly`).
-#[must_use]
 pub fn has_v2_data(file: &[u8]) -> Option<bool> {
     const MEMBERS: &str = "0";
     const USERS_AND_ROLES: &str = "2";

@@ -50,7 +50,6 @@ pub struct WalEntry<'b> {
 
 impl WalEntry<'_> {
     /// Returns whether this is a request rather than a membership change.
-    #[must_use]
     pub fn is_request(&self) -> bool {
         self.kind == 0
     }
@@ -86,7 +85,6 @@ pub enum WalRecordError {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum WalError {
     #[error("{segment}: {failure}")]
     Failed {

@@ -15,7 +15,6 @@ const SCANNED_BYTES: usize = 256 << 10;
 
 /// A reason why a WAL's tail may be incomplete.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum WalTailProblem {
     /// A record is corrupt, or a segment is missing.
     #[error(transparent)]
@@ -148,12 +147,10 @@ impl<'t, 's> WalTail<'t, 's> {
         self.applied.saturating_add(self.len())
     }
 
-    #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -65,7 +65,6 @@ pub enum AutoDefragBlocker {
 
 impl AutoDefragBlocker {
     /// Returns whether the condition may clear by itself within seconds.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.is_transient() && !refusal.is_restart())
     }
@@ -131,7 +130,6 @@ pub fn plan_auto_defrag(
 
 /// Returns whether `member_id` may start now. Members take turns in slots of `slot_s` seconds, and
 /// may start only in the first half of their slot.
-#[must_use]
 pub fn is_in_defrag_slot(members: &[u64], member_id: u64, slot_s: u32, now: Timestamp) -> bool {
     let mut order = members.to_vec();
     order.sort_unstable();

@@ -77,7 +77,6 @@ const GROUPS: [DeletableGroup; 5] = [
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BulkDeleteRefusal {
     #[error(
         "cannot delete {0} while etcd is full, because Kubernetes must update these objects \
@@ -144,7 +143,6 @@ pub fn check_deletable(kind: &str) -> Result<DeletableResource, BulkDeleteRefusa
 
 impl DeletableResource {
     /// Returns the resource name in kubectl's form.
-    #[must_use]
     pub fn kind(&self) -> String {
         kubectl_name(self.group, self.plural)
     }

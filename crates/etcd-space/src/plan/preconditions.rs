@@ -29,7 +29,6 @@ pub struct DefragSafetyLimits {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReclaimRefusal {
     #[error(
         "the cluster has no quorum. Start the stopped members first; if they cannot be \
@@ -151,7 +150,6 @@ pub enum ReclaimRefusal {
 impl ReclaimRefusal {
     /// Returns whether the condition may clear by itself within seconds, as after a
     /// defragmentation.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
@@ -164,7 +162,6 @@ impl ReclaimRefusal {
     }
 
     /// Returns whether a member is waiting for the kubelet to restart it, which can take minutes.
-    #[must_use]
     pub fn is_restart(&self) -> bool {
         matches!(self, Self::Restarting { .. })
     }
@@ -188,7 +185,6 @@ impl ReclaimRefusal {
 
     /// Returns whether this also rules out deleting objects. Deletion is still useful on a platform
     /// that defragments etcd itself.
-    #[must_use]
     pub fn forbids_deletion(&self) -> bool {
         matches!(
             self,
@@ -205,7 +201,6 @@ impl ReclaimRefusal {
     }
 
     /// Returns whether only reducing the live data can help.
-    #[must_use]
     pub fn is_caused_by_live_data(&self) -> bool {
         matches!(self, Self::LiveData { .. } | Self::StillFull { .. })
     }

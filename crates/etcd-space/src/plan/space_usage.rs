@@ -128,7 +128,6 @@ mod hexadecimal {
 }
 
 impl ClusterSpaceUsage {
-    #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         self.no_space_alarms().next().is_some()
     }
@@ -165,20 +164,17 @@ impl ClusterSpaceUsage {
         full.filter(|id| self.loopback_only().all(|member| member.id != *id))
     }
 
-    #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.responding_members()
             .any(|(_, status)| status.is_nearly_full())
     }
 
     /// Returns whether live data alone fills etcd.
-    #[must_use]
     pub fn is_full_of_objects(&self) -> bool {
         self.live_data_reaches(is_full)
     }
 
     /// Returns whether live data alone nearly fills etcd.
-    #[must_use]
     pub fn is_nearly_full_of_objects(&self) -> bool {
         self.live_data_reaches(is_nearly_full)
     }
@@ -243,13 +239,11 @@ impl InspectedMember {
 impl MemberDbStatus {
     /// Returns whether the database is too large to clear an alarm. An unknown quota is reported as
     /// a separate refusal.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.quota_bytes
             .is_some_and(|quota| is_full(self.size_bytes, quota))
     }
 
-    #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.quota_bytes
             .is_some_and(|quota| is_nearly_full(self.size_bytes, quota))
@@ -257,7 +251,6 @@ impl MemberDbStatus {
 }
 
 /// Returns whether defragmentation would free a significant share of the file.
-#[must_use]
 pub fn has_reclaimable_space(size_bytes: u64, in_use_bytes: u64) -> bool {
     let freed = u128::from(size_bytes.saturating_sub(in_use_bytes));
     freed * 100 >= u128::from(size_bytes) * MIN_RECLAIMED_PERCENT && freed > 0
@@ -266,7 +259,6 @@ pub fn has_reclaimable_space(size_bytes: u64, in_use_bytes: u64) -> bool {
 impl LiveDataSize {
     /// Estimates the size of a database that holds only this data, allowing for partially filled
     /// pages and each record's 17-byte key, header and metadata.
-    #[must_use]
     pub fn database_bytes(&self) -> u64 {
         const RECORD_OVERHEAD_BYTES: u64 = 70;
         const EMPTY_DATABASE_BYTES: u64 = 128 << 10;

@@ -138,7 +138,6 @@ pub(super) fn next_leader(cluster: &ClusterSpaceUsage, leader: u64) -> Option<&I
 }
 
 impl ReclaimStep {
-    #[must_use]
     pub fn describe(&self) -> String {
         match self {
             Self::BackUp => {

@@ -15,7 +15,6 @@ pub struct ObjectFieldChanges {
 
 impl ObjectFieldChanges {
     /// Summarizes the changed fields for a table row.
-    #[must_use]
     pub fn summary(&self) -> String {
         const MAX_NAMED_FIELDS: usize = 3;
         let fields = self.shown_fields();
@@ -32,7 +31,6 @@ impl ObjectFieldChanges {
     }
 
     /// Returns the changed fields, omitting the last-applied annotation unless it is the only one.
-    #[must_use]
     pub fn shown_fields(&self) -> Vec<&FieldChange> {
         let is_other = |change: &&FieldChange| change.field != LAST_APPLIED;
         let others: Vec<_> = self.fields.iter().filter(is_other).collect();

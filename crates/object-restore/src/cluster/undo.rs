@@ -58,7 +58,6 @@ pub struct UndoPlan {
 }
 
 impl UndoPlan {
-    #[must_use]
     pub fn revert_count(&self) -> usize {
         self.change.len()
     }

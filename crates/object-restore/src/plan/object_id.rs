@@ -61,7 +61,6 @@ impl ObjectId {
     }
 
     /// Returns whether this is a custom resource. Its kind may have the name of a built-in one.
-    #[must_use]
     pub fn is_custom(&self) -> bool {
         self.group.contains('.') && !self.group.ends_with(".k8s.io")
     }

@@ -89,18 +89,15 @@ impl UndoRecord {
     }
 
     /// Returns whether the write may have changed the object.
-    #[must_use]
     pub fn has_changed(&self) -> bool {
         self.after.is_none() || self.before != self.after
     }
 
-    #[must_use]
     pub fn id(&self) -> ObjectId {
         ObjectId::from_object(&self.object)
     }
 
     /// Returns whether the object may depend on others in its namespace, as workloads do.
-    #[must_use]
     pub fn may_have_dependencies(&self) -> bool {
         let workload = ObjectId {
             group: "apps".into(),
@@ -111,7 +108,6 @@ impl UndoRecord {
     }
 
     /// Returns whether this is still the latest write to the object.
-    #[must_use]
     pub fn is_latest_write(&self, live: &Value) -> bool {
         self.after.is_some() && resource_version(live) == self.after
     }
@@ -138,7 +134,6 @@ impl UndoRecord {
     }
 
     /// Returns why an undo must not delete this object, such as that data would go with it.
-    #[must_use]
     pub fn reason_not_to_delete(&self) -> Option<&'static str> {
         let id = self.id();
         Some(match (id.group.as_str(), id.kind.as_str()) {

@@ -57,7 +57,6 @@ pub enum StolenCredentialImpact {
 }
 
 impl CredentialAudit {
-    #[must_use]
     pub fn worst_case(&self) -> StolenCredentialImpact {
         let removes_versions = self.removes_versions.as_ref();
         let can_only_add = self.overwrites.is_refused() && self.removes.is_refused();

@@ -74,7 +74,6 @@ fn belongs_to_group(copy: &OffsiteBackup, backup: &[OffsiteBackup]) -> bool {
 }
 
 /// Returns whether two backups are known to belong to different clusters.
-#[must_use]
 pub fn is_other_cluster(one: &OffsiteBackup, other: &OffsiteBackup) -> bool {
     let known = one.cluster.as_ref().zip(other.cluster.as_ref());
     one.key.lineage.cluster != other.key.lineage.cluster

@@ -9,7 +9,6 @@ use std::io;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum FetchError {
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -100,7 +99,6 @@ pub(crate) fn check_hash(file: &str, found: &str, expected: &str) -> Result<(), 
 
 impl FetchError {
     /// Returns whether a part of this backup is missing or corrupt in the store.
-    #[must_use]
     pub fn is_lost(&self) -> bool {
         match self {
             FetchError::Open { source, .. } => matches!(source, OffsiteDecodeError::Damaged(_)),
@@ -108,13 +106,11 @@ impl FetchError {
         }
     }
 
-    #[must_use]
     pub fn needs_other_key(&self) -> bool {
         matches!(self, FetchError::Open { source, .. } if matches!(source, OffsiteDecodeError::OtherKey))
     }
 
     /// Returns whether the error is specific to this upload, so that another one may be restorable.
-    #[must_use]
     pub fn is_backup_specific(&self) -> bool {
         matches!(
             self,

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 const PART_BYTES: u64 = 8 << 20;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ForeignSnapshotError {
     #[error(transparent)]
     Url(#[from] DestinationConfigError),

@@ -48,7 +48,6 @@ pub struct ManifestFile {
 }
 
 impl ManifestFile {
-    #[must_use]
     pub fn units(&self) -> u64 {
         self.bytes.div_ceil(UNIT_BYTES as u64)
     }
@@ -62,7 +61,6 @@ pub struct Manifest {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ManifestError {
     #[error("corrupt manifest: {0}")]
     Corrupt(String),

@@ -96,13 +96,11 @@ pub struct OffsiteObjectKey {
 }
 
 impl OffsiteObjectKey {
-    #[must_use]
     pub fn is_manifest(&self) -> bool {
         matches!(self.kind, OffsiteObjectKind::Manifest { .. })
     }
 
     /// Returns whether this is the manifest of a previous incarnation's final backup.
-    #[must_use]
     pub fn is_final_backup(&self) -> bool {
         let OffsiteObjectKind::Manifest { backup, .. } = &self.kind else {
             return false;
@@ -120,7 +118,6 @@ impl OffsiteObjectKey {
     }
 
     /// Returns the name relative to `ROOT`, as manifests store it.
-    #[must_use]
     pub fn relative_name(&self) -> String {
         let expires = format_key_time(self.expires);
         let (kind, name) = match &self.kind {

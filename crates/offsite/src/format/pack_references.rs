@@ -175,13 +175,11 @@ impl PackReferences {
 
     /// Returns whether the size alone shows a manifest to be corrupt. Only later backups record its
     /// size, but an interrupted `cp` leaves an empty file.
-    #[must_use]
     pub fn is_truncated(bytes: u64) -> bool {
         bytes == 0
     }
 
     /// Returns whether a manifest of this size is known to be corrupt.
-    #[must_use]
     pub fn is_manifest_corrupt(&self, manifest: &str, bytes: u64) -> bool {
         let mut copies = self.copies.iter();
         let copy = copies.find(|copy| copy.manifest == manifest);

@@ -5,7 +5,6 @@ use crate::catalog::backups::OffsiteBackup;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns whether all backups belong to one cluster across its restores and rebuilds.
-#[must_use]
 pub fn is_single_succession<'c>(oldest_first: impl Iterator<Item = &'c OffsiteBackup>) -> bool {
     let mut of_node = BTreeMap::new();
     let mut of_any = None;

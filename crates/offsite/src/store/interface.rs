@@ -43,7 +43,6 @@ pub struct LifecycleExpiration {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StoreError {
     #[error("object {name} not found in {store}")]
     Missing { store: String, name: String },

@@ -52,7 +52,6 @@ impl BucketProtocol {
 
 /// An invalid destination URL, or invalid settings for it.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DestinationConfigError {
     #[error(
         "{0:?} is not a valid destination: expected s3://BUCKET/PREFIX, \

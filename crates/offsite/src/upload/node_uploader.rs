@@ -31,7 +31,6 @@ const STATE_DIR: &str = ".offsite";
 const MAX_FALLBACK_BACKUPS: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum NodeUploadError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),

@@ -93,7 +93,6 @@ impl BackupCandidate {
 
     /// Returns a sort key that is greater for newer backups. Sequence numbers tie once they
     /// saturate; the name then decides, because a new backup always gets a later one.
-    #[must_use]
     pub fn order(&self) -> (u64, &str) {
         (self.sequence, &self.name)
     }

@@ -43,7 +43,6 @@ impl Scheduler {
     }
 
     /// Returns the next due time, if there is one within five years.
-    #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
         self.next
     }
@@ -57,7 +56,6 @@ impl Scheduler {
     }
 
     /// Returns whether a run was missed since the newest backup started.
-    #[must_use]
     pub fn has_missed_run(&self, newest: Option<Timestamp>, now: Timestamp) -> bool {
         match (self.schedule.last_due(now, &self.zone), newest) {
             (Some(due), Some(newest)) => newest < due,

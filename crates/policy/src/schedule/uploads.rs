@@ -19,7 +19,6 @@ pub struct ZonedSchedule {
 
 /// Returns whether to upload the newest verified backup now. `newest` and `uploaded` are the start
 /// times of that backup and of the last uploaded one.
-#[must_use]
 pub fn is_due(
     uploads: &ZonedSchedule,
     newest: Timestamp,

@@ -5,7 +5,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ControlPlaneError {
     #[error("cannot use {path}: {problem}")]
     Journal {

@@ -51,7 +51,6 @@ impl JournalFile {
     }
 
     /// Returns the journals of finished operations, skipping unreadable ones.
-    #[must_use]
     pub fn list_archived(&self) -> Vec<Journal> {
         let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let names = entries.filter(|entry| {

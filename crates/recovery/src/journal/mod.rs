@@ -257,7 +257,6 @@ impl StoppedComponent {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum JournalError {
     #[error(
         "the file is corrupt: {0}. Move it to another directory, then run `etcd-lifeboat \
@@ -370,7 +369,6 @@ impl Journal {
 
     /// Returns whether a member with this name and one of these peer URLs is restored together with
     /// this one.
-    #[must_use]
     pub fn is_restored_with(&self, name: &str, peer_urls: &[String]) -> bool {
         self.together.as_ref().is_some_and(|together| {
             let mut members = together.members.split(',');
@@ -383,7 +381,6 @@ impl Journal {
         })
     }
 
-    #[must_use]
     pub fn following_step(&self) -> OperationStep {
         let steps = self.operation.steps().iter().copied();
         let mut remaining = steps.skip_while(|step| *step != self.next);
@@ -391,13 +388,11 @@ impl Journal {
     }
 
     /// Returns the name of this operation's working directory inside the data directory.
-    #[must_use]
     pub fn work_dir_name(&self) -> String {
         format!("{WORK_DIR_PREFIX}{}", self.id.get(..8).unwrap_or(&self.id))
     }
 
     /// Returns whether this is an unfinished fence operation that a rollback started.
-    #[must_use]
     pub fn is_unfinished_rollback_fence(&self) -> bool {
         self.operation == RecoveryOperation::StandDown
             && self.next != OperationStep::Done
@@ -406,7 +401,6 @@ impl Journal {
     }
 
     /// Returns the journal of the fence operation that rolls this operation back.
-    #[must_use]
     pub fn to_rollback_fence(&self) -> Journal {
         let operation = RecoveryOperation::StandDown;
         Journal {

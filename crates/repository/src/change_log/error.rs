@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use text::display::mib;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ChangeLogError {
     #[error("cannot {operation} {path}: {source}")]
     Io {
@@ -66,7 +65,6 @@ impl From<MemberError> for ChangeLogError {
 
 impl ChangeLogError {
     /// Returns whether a new watch would fail too, so that only a snapshot can continue the log.
-    #[must_use]
     pub fn requires_snapshot(&self) -> bool {
         matches!(
             self,
@@ -80,7 +78,6 @@ impl ChangeLogError {
     }
 
     /// Returns whether another snapshot would fail too, and only add load to etcd.
-    #[must_use]
     pub fn is_persistent(&self) -> bool {
         match self {
             ChangeLogError::OverBudget { .. } => true,
@@ -92,7 +89,6 @@ impl ChangeLogError {
 
     /// Returns whether the watch is still open but the member has no quorum or responds too slowly,
     /// for example during defragmentation.
-    #[must_use]
     pub fn is_stalled_member(&self) -> bool {
         matches!(
             self,
@@ -102,7 +98,6 @@ impl ChangeLogError {
     }
 
     /// Returns whether the connection was refused, which means that etcd is not running.
-    #[must_use]
     pub fn is_refused_connection(&self) -> bool {
         matches!(self, ChangeLogError::Watch(WatchError::Member(error)) if error.is_refused_connection())
     }

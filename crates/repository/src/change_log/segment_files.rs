@@ -179,7 +179,6 @@ impl ChangeLog {
     }
 
     /// Opens the index of each key's newest record, if it is available.
-    #[must_use]
     pub fn key_index(&self) -> Option<KeyIndex<'static>> {
         let table = |name: &str| {
             let file = RegularFile::open(&self.dir.join(name)).ok()?;

@@ -42,7 +42,6 @@ impl ChangeLog {
         }
     }
 
-    #[must_use]
     pub fn pending_sync_requests(&self) -> ChangeLogSyncRequests {
         let unanswered = self.request_files().filter(|(_, bytes)| *bytes == 0);
         ChangeLogSyncRequests(unanswered.map(|(path, _)| path).collect())
@@ -108,7 +107,6 @@ impl ChangeLog {
 }
 
 impl ChangeLogSyncRequests {
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

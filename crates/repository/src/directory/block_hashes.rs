@@ -113,7 +113,6 @@ impl<'h> BlockHashes<'h> {
     }
 
     /// Returns the size of the snapshot.
-    #[must_use]
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes
     }

@@ -135,7 +135,6 @@ impl DiskUsage {
     }
 
     /// Returns the total size of all entries, counting shared space once.
-    #[must_use]
     pub fn used_bytes(&self) -> u64 {
         let parts: u64 = self.parts.iter().map(|part| part.end - part.start).sum();
         let others: u64 = self.without_ranges.values().sum();
@@ -243,7 +242,6 @@ impl DiskUsageAccumulator {
         }
     }
 
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -59,13 +59,11 @@ impl RepositoryEntryKind {
 impl RepositoryEntry {
     /// Returns whether this backup was taken elsewhere. It may belong to another cluster, so it
     /// must not be treated as a backup of this node.
-    #[must_use]
     pub fn is_imported(&self) -> bool {
         self.provenance
             .is_some_and(|provenance| provenance != LocalOrImported::Local)
     }
 
-    #[must_use]
     pub fn backup(&self) -> Option<&StoredBackup> {
         match &self.kind {
             RepositoryEntryKind::Backup(backup) => Some(backup),
@@ -73,14 +71,12 @@ impl RepositoryEntry {
         }
     }
 
-    #[must_use]
     pub fn metadata(&self) -> Option<&BackupMetadata> {
         self.backup().map(|backup| &backup.record)
     }
 
     /// Returns the candidate for a readable backup. Its incarnation is a placeholder, which
     /// `candidates` fills in.
-    #[must_use]
     pub fn candidate(&self) -> Option<BackupCandidate> {
         let candidate = candidate_from_metadata(&self.name, self.metadata()?);
         Some(BackupCandidate {

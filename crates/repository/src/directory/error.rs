@@ -15,7 +15,6 @@ impl BackupFileError {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RepositoryError {
     #[error("cannot {operation} {path}: {source}")]
     Io {
@@ -45,7 +44,6 @@ impl RepositoryError {
         }
     }
 
-    #[must_use]
     pub fn is_disk_full(&self) -> bool {
         matches!(self, RepositoryError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
     }

@@ -27,7 +27,6 @@ impl FilesystemSpace {
 
     /// Returns whether there is space for the default tiered retention: a fifth of the filesystem
     /// is free, or backups are negligibly small. The kubelet reports disk pressure at a tenth.
-    #[must_use]
     pub fn has_space_for_tiers(&self, backup_bytes: u64) -> bool {
         const PART: u64 = 5;
         const SMALL_PART: u64 = 1000;
@@ -52,7 +51,6 @@ impl FilesystemSpace {
     }
 
     /// Returns 15% of the filesystem, but at most 10 GiB.
-    #[must_use]
     pub fn default_reserve_bytes(&self) -> u64 {
         (self.total_bytes / 100 * RESERVE_PERCENT).min(MAX_RESERVE_BYTES)
     }

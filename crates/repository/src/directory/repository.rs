@@ -90,7 +90,6 @@ impl Repository {
         Ok(repository)
     }
 
-    #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -128,14 +127,12 @@ impl Repository {
     }
 
     /// Returns warnings about the directory's permissions and filesystem.
-    #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let warnings = [self.mode_warning(), self.memory_warning()];
         warnings.into_iter().flatten().collect()
     }
 
     /// Returns a warning if the backups would not survive a reboot.
-    #[must_use]
     pub fn memory_warning(&self) -> Option<String> {
         is_in_memory(&self.root, &self.root.join(LOCK_FILE)).then(|| {
             format!(

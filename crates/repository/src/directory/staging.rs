@@ -60,7 +60,6 @@ impl StagingDir {
         self.lock.is_some()
     }
 
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -70,7 +69,6 @@ impl StagingDir {
     }
 
     /// Returns the backup's directory after publication.
-    #[must_use]
     pub fn final_path(&self) -> &Path {
         &self.final_path
     }

@@ -74,12 +74,10 @@ impl StoredBackup {
     }
 
     /// Returns the name, which is a UTC time such as `2026-11-22_031500`.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    #[must_use]
     pub fn snapshot(&self) -> PathBuf {
         self.dir.join(snapshot_file(&self.name))
     }

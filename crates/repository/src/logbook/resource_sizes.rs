@@ -92,7 +92,6 @@ impl ResourceSizes {
         }
     }
 
-    #[must_use]
     pub fn total(&self) -> ResourceSize {
         let mut total = self.rest;
         for size in self.resources.values() {

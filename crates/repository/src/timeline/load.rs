@@ -10,7 +10,6 @@ use policy::metadata::Level;
 use std::collections::BTreeMap;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TimelineError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
@@ -104,7 +103,6 @@ impl Timeline {
     }
 
     /// Returns the verified backups, oldest first.
-    #[must_use]
     pub fn backups(&self) -> &[TimelineBackup] {
         &self.backups
     }
@@ -154,7 +152,6 @@ impl Timeline {
     }
 
     /// Returns the incarnations and their numbers, newest first.
-    #[must_use]
     pub fn incarnations(&self) -> Vec<(usize, IncarnationSpan)> {
         let running = self.running_incarnation();
         let mut spans: BTreeMap<usize, IncarnationSpan> = BTreeMap::new();
@@ -203,7 +200,6 @@ impl Timeline {
 
     /// Returns the running incarnation: that of the backup with the highest sequence number,
     /// regardless of the clock, or one that began after it.
-    #[must_use]
     pub fn running_incarnation(&self) -> Option<usize> {
         // An imported backup may be of another cluster, so it counts only if there is no local one.
         let backup = self

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use text::display::mib;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TransferError {
     #[error("backup {name:?} not found in {root}; available backups: {available}")]
     NoBackup {

@@ -47,7 +47,6 @@ impl IncomingBackup {
         Ok(self.staging.path(file))
     }
 
-    #[must_use]
     pub fn is_snapshot(&self, file: &str) -> bool {
         file == snapshot_file(self.name())
     }
@@ -58,7 +57,6 @@ impl IncomingBackup {
         self.write(METADATA_FILE, |path| durable_file::write(path, &json?))
     }
 
-    #[must_use]
     pub fn name(&self) -> &str {
         self.staging.name()
     }

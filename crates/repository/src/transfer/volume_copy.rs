@@ -37,7 +37,6 @@ pub struct VolumeCopyOutcome {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum VolumeCopyError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),

@@ -51,7 +51,6 @@ pub enum ScrubResult {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ScrubError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),

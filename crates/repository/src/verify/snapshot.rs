@@ -50,7 +50,6 @@ pub struct VerifyOptions {
 
 /// An error that prevented verification from starting.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum VerifyError {
     #[error(transparent)]
     Open(#[from] FileOpenError),

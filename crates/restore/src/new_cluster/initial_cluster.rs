@@ -6,7 +6,6 @@ use std::net::Ipv6Addr;
 
 /// An invalid membership flag. Messages use the flag names of `etcdutl`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum InitialClusterError {
     #[error("{flag}: the URL {url:?} {problem}")]
     Url {
@@ -125,7 +124,6 @@ impl InitialCluster {
         Ok(InitialCluster(members))
     }
 
-    #[must_use]
     pub fn members(&self) -> &BTreeMap<String, Vec<String>> {
         &self.0
     }

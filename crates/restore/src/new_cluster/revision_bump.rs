@@ -49,7 +49,6 @@ pub struct BumpedRevision {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RevisionBumpError {
     #[error(
         "the revision bump is too large: {from} + {by} exceeds the maximum allowed revision \

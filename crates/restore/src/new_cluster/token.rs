@@ -46,7 +46,6 @@ impl RestoreId {
         Err(InvalidRestoreId { found: text.into() })
     }
 
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -70,7 +70,6 @@ pub struct RecoveryOption {
 
 impl RecoveryOptionSource {
     /// Returns the name of the backup, or `None` for the member's own files.
-    #[must_use]
     pub fn backup(&self) -> Option<&str> {
         match self {
             Self::Backup { backup } | Self::BackupAndChangeLog { backup, .. } => Some(backup),
@@ -133,7 +132,6 @@ impl RecoveryOption {
     }
 
     /// Returns whether the option may be chosen automatically.
-    #[must_use]
     pub fn is_valid(&self) -> bool {
         matches!(
             self.verdict,
@@ -142,14 +140,12 @@ impl RecoveryOption {
     }
 
     /// Returns a sort key. Higher is better.
-    #[must_use]
     pub fn rank(&self) -> (Option<i64>, bool, u8) {
         let is_verified = self.verdict == RecoveryOptionVerdict::Verified;
         (self.revision, is_verified, self.source.completeness())
     }
 
     /// Formats the revision, with its time if known.
-    #[must_use]
     pub fn recovery_point(&self) -> String {
         match (self.revision, self.time) {
             (Some(revision), Some(time)) => format!("revision {revision}, {time:.0}"),

@@ -64,7 +64,6 @@ impl SurvivingMemberData {
         })
     }
 
-    #[must_use]
     pub fn database(&self) -> &Path {
         &self.source.path
     }

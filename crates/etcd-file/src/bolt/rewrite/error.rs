@@ -8,7 +8,6 @@ use crate::bolt::{CursorError, MAX_KEY_BYTES};
 pub(super) const MAX_IN_MEMORY_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RewriteError {
     #[error(transparent)]
     Failed(#[from] FileAccessError),

@@ -50,7 +50,6 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
     }
 
     /// Returns whether the top-level bucket `name` exists.
-    #[must_use]
     pub fn has_bucket(&self, name: &[u8]) -> bool {
         self.root.get(name).is_some_and(|element| element.is_bucket)
     }
