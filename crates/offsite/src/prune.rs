@@ -1,6 +1,6 @@
 //! Deletes expired objects. Nodes never prune, so that a compromised node cannot erase backups.
 
-use crate::catalog::creation_times::{estimate_creation_times, latest_trusted_time};
+use crate::catalog::backups::{estimate_creation_times, latest_trusted_time};
 use crate::catalog::filter::{OffsiteFilter, list_clusters};
 use crate::catalog::restorability::load_pack_references;
 use crate::format::{

@@ -209,11 +209,8 @@ fn disambiguate_latest(
     selected: SelectedSnapshot,
     root: &Path,
 ) -> anyhow::Result<SelectedSnapshot> {
-    let ambiguous = selected
-        .latest
-        .as_ref()
-        .filter(|choice| !choice.others.is_empty());
-    let Some(latest) = ambiguous else {
+    let latest = selected.latest.as_ref();
+    let Some(latest) = latest.filter(|choice| !choice.others.is_empty()) else {
         return Ok(selected);
     };
     Ok(SelectedSnapshot {
@@ -360,8 +357,7 @@ impl<'n> OffsiteBackupUrl<'n> {
 
     fn download_to(&self, key: Option<&Path>, to: &Path) -> anyhow::Result<PathBuf> {
         let identities = key.map(AgeIdentities::read).transpose()?;
-        let settings = StoreSettings::default();
-        let store = self.store.open(&settings)?;
+        let store = self.store.open(&StoreSettings::default())?;
         let (not_after, not_above) = match self.target {
             Some(RecoveryTarget::Time(time)) => (Some(time), None),
             Some(RecoveryTarget::Revision(revision)) if self.backup.is_none() => {

@@ -1,13 +1,12 @@
 //! Provides what the commands share: argument handling, terminal I/O and process setup.
 
-pub(crate) mod async_runtime;
 pub(crate) mod backup_source;
 pub(crate) mod color;
 pub(crate) mod exit_code;
 pub(crate) mod flags;
 pub(crate) mod help;
-pub(crate) mod logging;
 pub(crate) mod output;
+pub(crate) mod process_setup;
 pub(crate) mod progress_bar;
 pub(crate) mod prompt;
 #[cfg(feature = "offsite")]

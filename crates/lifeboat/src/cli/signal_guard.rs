@@ -1,6 +1,6 @@
 //! Gives a command time to clean up after a signal.
 
-use super::async_runtime::runtime;
+use super::process_setup::runtime;
 use backup::stop_signal::{STOP_WITHIN, StopSignal};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};

@@ -62,33 +62,23 @@ fn format_findings(check: &VerifyCheck) -> String {
 }
 
 fn summary_rows(report: &VerifyReport) -> Vec<[String; 2]> {
-    let mut rows = Vec::new();
-    let mut row = |name: &str, value: Option<String>| {
-        if let Some(value) = value {
-            rows.push([name.to_string(), value]);
-        }
-    };
-    let number = |value: u64| Some(value.to_string());
-    row("hash", report.hash.clone());
-    row(
-        "revision",
-        report.revision.map(|revision| revision.to_string()),
-    );
-    if let Some(details) = &report.details {
-        row(
-            "compacted to",
-            (details.compact_revision >= 0).then(|| details.compact_revision.to_string()),
-        );
-        row("keys", report.total_keys.map(|keys| keys.to_string()));
-        row("records", number(details.records));
-        row(
-            "raft index",
-            details.consistent_index.map(|index| index.to_string()),
-        );
-        row("members", number(details.members));
-        row("cluster version", details.cluster_version.clone());
-        row("storage version", details.storage_version.clone());
+    fn row(name: &str, value: Option<impl ToString>) -> Option<[String; 2]> {
+        Some([name.into(), value?.to_string()])
     }
-    row("size", report.size_bytes.map(output::size));
-    rows
+    let hash = report.hash.as_ref();
+    let mut rows = vec![row("hash", hash), row("revision", report.revision)];
+    if let Some(details) = &report.details {
+        let compacted = details.compact_revision;
+        rows.extend([
+            row("compacted to", (compacted >= 0).then_some(compacted)),
+            row("keys", report.total_keys),
+            row("records", Some(details.records)),
+            row("raft index", details.consistent_index),
+            row("members", Some(details.members)),
+            row("cluster version", details.cluster_version.as_ref()),
+            row("storage version", details.storage_version.as_ref()),
+        ]);
+    }
+    rows.push(row("size", report.size_bytes.map(output::size)));
+    rows.into_iter().flatten().collect()
 }

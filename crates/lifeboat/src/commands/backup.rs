@@ -1,10 +1,10 @@
 //! Implements `etcd-lifeboat backup`.
 
-use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, RetentionTypeArg};
 use crate::cli::output::{self, Format};
+use crate::cli::process_setup::{runtime, stop_on_signals};
 use crate::cli::progress_bar::TerminalProgress;
 use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use backup::{BackupRunError, BackupRunSettings, BackupRunner, PublishedBackup};
@@ -125,7 +125,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
     }
     let backup = backup?;
-    let text = match args.output {
+    output::print(&match args.output {
         Format::Json => output::json(&BackupOutput {
             record: &backup.record,
             other_etcds: other_backups.iter().map(|backup| &backup.record).collect(),
@@ -135,8 +135,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             all.map(|backup| summary(&backup.path, &backup.record))
                 .collect()
         }
-    };
-    output::print(&text);
+    });
     Ok(code)
 }
 
@@ -177,11 +176,8 @@ impl BackupTask {
             },
         };
         loop {
-            match self
-                .stop
-                .run_until_stopped(runner.run(settings, self.keep))
-                .await
-            {
+            let run = runner.run(settings, self.keep);
+            match self.stop.run_until_stopped(run).await {
                 Err(BackupRunError::Repository(RepositoryError::Locked { .. }))
                     if !self.stop.is_requested()
                         && self.deadline.is_none_or(|at| Instant::now() < at) =>

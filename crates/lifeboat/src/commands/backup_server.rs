@@ -1,6 +1,5 @@
 //! Implements `etcd-lifeboat backup-server`, which takes verified backups on a schedule.
 
-use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 #[cfg(feature = "offsite")]
@@ -8,8 +7,8 @@ use crate::cli::flags::offsite::OffsiteArgs;
 use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
 #[cfg(feature = "kubernetes")]
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
-use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
+use crate::cli::process_setup::{LogFormat, runtime, start_logging, stop_on_signals};
 use crate::commands::objects::upgrade_check;
 use backup::node_discovery::NodeDiscoveryOptions;
 use host::sandbox;
@@ -125,7 +124,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.dry_run {
         return dry_run(&args, &node);
     }
-    logging::start(args.log_format);
+    start_logging(args.log_format);
     #[cfg(feature = "kubernetes")]
     if args.follow_backup.is_some() {
         server::raise_oom_score();

@@ -10,7 +10,6 @@ use crate::commands::objects::raw_keys::{
 };
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use etcd_file::keyspace::KeyDifferenceKind;
-use kubernetes_objects::ObjectIdentity;
 use queries::raw_keys::{self, KeyRange};
 use repository::directory::DEFAULT_ROOT;
 use restore::{
@@ -153,10 +152,8 @@ fn diff_raw(
             let line = |sign, value: Option<&[u8]>| {
                 value.map(|bytes| format!("{sign} {}\n", escape_bytes(bytes)))
             };
-            let lines: String = [line('-', old), line('+', new)]
-                .into_iter()
-                .flatten()
-                .collect();
+            let (removed, added) = (line('-', old), line('+', new));
+            let lines: String = removed.into_iter().chain(added).collect();
             output::print(&format!("{}\n{lines}", escape_bytes(&key)));
         })?;
     if format == Format::Json {
@@ -218,10 +215,8 @@ fn format_side(side: &DiffSide) -> String {
         return text;
     };
     if log.entries > 0 {
-        text += &format!(
-            ", including {} from the WAL",
-            format_entry_count(log.entries)
-        );
+        let entries = format_entry_count(log.entries);
+        text += &format!(", including {entries} from the WAL");
     }
     if log.maybe_uncommitted_entries > 0 {
         text += &format!(
@@ -259,12 +254,10 @@ fn row(key: &ChangedKey) -> [String; 3] {
     };
     let kind = output::one_line(display_kind(key));
     let name = match &key.object {
-        Some(ObjectIdentity {
-            namespace: Some(namespace),
-            name,
-            ..
-        }) => format!("{kind} {namespace}/{name}"),
-        Some(ObjectIdentity { name, .. }) => format!("{kind} {name}"),
+        Some(object) => match &object.namespace {
+            Some(namespace) => format!("{kind} {namespace}/{}", object.name),
+            None => format!("{kind} {}", object.name),
+        },
         None => key.key.clone(),
     };
     [change.into(), output::one_line(&name), revisions]

@@ -1,9 +1,9 @@
 //! Implements `etcd-lifeboat export` and `kubectl lifeboat export`.
 
-use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
+use crate::cli::process_setup::{runtime, stop_on_signals};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::verify_report::format_report;
 use anyhow::{Context, bail};

@@ -1,9 +1,9 @@
 //! Implements `kubectl lifeboat hold`, which runs `hold` on a node through the API server.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
+use crate::cli::process_setup::runtime;
 use cluster_client::pods::backup_hold::set_hold;
 use cluster_client::pods::exec::BackupOnNode;
 
@@ -30,12 +30,8 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let backup = BackupOnNode::parse(&args.what);
-    let Some(
-        backup @ BackupOnNode {
-            name: Some(name), ..
-        },
-    ) = &backup
-    else {
+    let name = backup.as_ref().and_then(|backup| backup.name.as_ref());
+    let (Some(backup), Some(name)) = (&backup, name) else {
         return Err(usage_error(format!(
             "{:?} is not a valid backup name: expected NODE/NAME, as shown by `list`",
             args.what

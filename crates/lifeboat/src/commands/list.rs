@@ -6,7 +6,7 @@ use crate::cli::output::{self, Format};
 use jiff::Timestamp;
 use policy::metadata::join_level_names;
 use policy::quota::{describe_usage, quota_warning};
-use repository::change_log::{ChangeLog, ChangeLogCoverage};
+use repository::change_log::ChangeLog;
 use repository::directory::{DEFAULT_ROOT, LocalOrImported, Repository, RepositoryEntry};
 use repository::status::RepositoryStatus;
 use repository::timeline::Timeline;
@@ -42,10 +42,8 @@ fn format_recovery_window(repository: &Repository) -> String {
     // A single-revision span is just a backup, which already has a row.
     spans.retain(|span| span.from.revision < span.to.revision);
     let newest = spans.iter().rev().take(SHOWN).map(|span| {
-        let (from, to) = (
-            span.from.at.strftime(TIME_FORMAT),
-            span.to.at.strftime(TIME_FORMAT),
-        );
+        let from = span.from.at.strftime(TIME_FORMAT);
+        let to = span.to.at.strftime(TIME_FORMAT);
         format!("{from} to {to}")
     });
     let newest = newest.collect::<Vec<_>>().join(", ");
@@ -95,18 +93,14 @@ fn format_previous_clusters(repository: &Repository, entries: &[RepositoryEntry]
 fn format_change_log_coverage(repository: &Repository) -> String {
     match ChangeLog::for_repository(repository).coverage() {
         Ok(None) => String::new(),
-        Ok(Some(ChangeLogCoverage {
-            since,
-            until,
-            gaps,
-            bytes,
-        })) => {
-            let gaps = match gaps {
+        Ok(Some(coverage)) => {
+            let gaps = match coverage.gaps {
                 0 => String::new(),
                 gaps => format!(" It has {}.", counted(gaps, "gap")),
             };
-            let (since, until) = (since.strftime(TIME_FORMAT), until.strftime(TIME_FORMAT));
-            let bytes = output::size(bytes);
+            let since = coverage.since.strftime(TIME_FORMAT);
+            let until = coverage.until.strftime(TIME_FORMAT);
+            let bytes = output::size(coverage.bytes);
             format!("The change log covers {since} to {until} and uses {bytes}.{gaps}\n")
         }
         Err(problem) => format!("Cannot read the change log: {problem}\n"),
@@ -116,15 +110,12 @@ fn format_change_log_coverage(repository: &Repository) -> String {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let repository = Repository::open_as_owner(&args.backup_path)?;
     let status = RepositoryStatus::read(&repository)?;
-    let problems: Vec<_> = status
-        .entries
-        .iter()
-        .filter_map(|line| {
-            let problem = line.problem.as_ref()?;
-            let text = format!("{} {}: {problem}", line.what, line.name);
-            Some(output::one_line(&text))
-        })
-        .collect();
+    let problems = status.entries.iter().filter_map(|line| {
+        let problem = line.problem.as_ref()?;
+        let text = format!("{} {}: {problem}", line.what, line.name);
+        Some(output::one_line(&text))
+    });
+    let problems: Vec<_> = problems.collect();
     let (space, warnings) = format_quota_usage(&status);
     let text = match args.output {
         Format::Json => output::json(&status.entries)?,

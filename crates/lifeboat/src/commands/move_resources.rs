@@ -1,7 +1,7 @@
 //! Implements `kubectl lifeboat move-resources`.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
+use crate::cli::process_setup::runtime;
 use crate::cli::prompt::{Confirmation, report_step};
 use crate::cli::{exit_code, output};
 use cluster_api::api_group::ApiGroup;

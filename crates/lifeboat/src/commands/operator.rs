@@ -1,10 +1,9 @@
 //! Implements `etcd-lifeboat operator`.
 
-use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
-use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
+use crate::cli::process_setup::{LogFormat, runtime, start_logging, stop_on_signals};
 use anyhow::Context;
 use cluster_api::annotations::placement::StorageMode;
 use cluster_client::cluster_info::FEATURE_GATE;
@@ -102,7 +101,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let layout = layout.transpose().map_err(usage_error)?;
     let storage = StorageMode::parse(&args.storage)
         .map_err(|problem| usage_error(format!("--storage: {problem}")))?;
-    logging::start(args.log_format);
+    start_logging(args.log_format);
     let identity = args.identity.unwrap_or_else(|| {
         let name = rustix::system::uname();
         let host = name.nodename().to_string_lossy().into_owned();

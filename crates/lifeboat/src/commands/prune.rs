@@ -79,20 +79,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         kept,
         problems,
     } = request.run(&repository, args.dry_run)?;
-    let text = match args.output {
+    output::print(&match args.output {
         Format::Json => {
-            let pruned = PruneResult {
+            let names = removals.iter().map(|removal| removal.name.clone());
+            let reasons = removals.iter().map(|removal| removal.reason.clone());
+            output::json(&PruneResult {
                 kept,
-                removed: removals
-                    .iter()
-                    .map(|removal| removal.name.clone())
-                    .collect(),
-                reasons: removals
-                    .into_iter()
-                    .map(|removal| (removal.name, removal.reason))
-                    .collect(),
-            };
-            output::json(&pruned)?
+                removed: names.clone().collect(),
+                reasons: names.zip(reasons).collect(),
+            })?
         }
         Format::Table => {
             let verb = if args.dry_run {
@@ -105,8 +100,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 .map(|removal| format!("{verb} {}: {}\n", removal.name, removal.reason));
             lines.collect::<String>() + &format!("{} retained\n", counted(kept.len(), "backup"))
         }
-    };
-    output::print(&text);
+    });
     for problem in &problems {
         output::error(problem);
     }

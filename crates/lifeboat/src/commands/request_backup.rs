@@ -1,9 +1,9 @@
 //! Implements `kubectl lifeboat backup`, which a `Backup`'s CronJob runs as `request-backup`.
 
-use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
+use crate::cli::process_setup::{runtime, stop_on_signals};
 use anyhow::{anyhow, bail};
 use cluster_client::node_backup_times::offsite_url;
 use operator::request_backup::via_etcd_backup::{BackupRequestOptions, EtcdBackupOwnerJob};

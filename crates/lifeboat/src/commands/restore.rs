@@ -1,10 +1,10 @@
 //! Implements `etcd-lifeboat restore`.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::{ResolvedSource, RollForwardArgs, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::revision_bump::{BumpArgs, parse_bump};
 use crate::cli::output::{self, Format};
+use crate::cli::process_setup::runtime;
 use crate::cli::progress_bar::TerminalProgress;
 use crate::commands::cluster_restore::terminal::options_table;
 use anyhow::Context;
@@ -220,6 +220,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     let has_id = plan.members.len() > 1 && (args.restore_id.is_some() || !args.plan);
     let restore_id = plan.restore_id.as_ref().filter(|_| has_id);
     let restore_id = restore_id.map(|id| id.as_str().to_string());
+    let record = plan.source().record.as_ref();
     let result = RestoreResult {
         cluster_id: format!("{:x}", plan.cluster_id),
         member_id: format!("{:x}", plan.member_id),
@@ -234,17 +235,11 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
         etcd_version: plan.etcd_version.to_string(),
         proof: verification,
         placed: restored.as_ref().map(|restored| restored.placed),
-        owner: restored
-            .as_ref()
-            .and_then(|restored| restored.owner.clone()),
+        owner: restored.as_ref().and_then(|done| done.owner.clone()),
         rewritten_bytes: restored.as_ref().map(|restored| restored.rewritten_bytes),
         needed_bytes: plan.needed_bytes,
         free_bytes: plan.free_bytes,
-        encryption: plan
-            .source()
-            .record
-            .as_ref()
-            .map_or_else(Vec::new, |record| record.encryption.clone()),
+        encryption: record.map_or_else(Vec::new, |record| record.encryption.clone()),
     };
     let text = match args.output {
         Format::Json => output::json(&result)?,

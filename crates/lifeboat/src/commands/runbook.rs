@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat runbook` and `kubectl lifeboat runbook`.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
+use crate::cli::process_setup::runtime;
 use crate::cli::{exit_code, output};
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;

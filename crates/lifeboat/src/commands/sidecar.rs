@@ -1,9 +1,9 @@
 //! Implements `etcd-lifeboat sidecar` and `sidecar-credential`.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output;
+use crate::cli::process_setup::runtime;
 use anyhow::Context;
 use cluster_client::object_names::default_namespace;
 use disk::regular_file::read_small;

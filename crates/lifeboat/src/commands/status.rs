@@ -1,10 +1,10 @@
 //! Implements `etcd-lifeboat status`, `kubectl lifeboat status` and `kubectl lifeboat list`.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::output::{self, Format, or_dash};
+use crate::cli::process_setup::runtime;
 use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
 use cluster_client::status::etcd_write_check;

@@ -1,7 +1,7 @@
 //! Implements `kubectl lifeboat support-bundle`.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
+use crate::cli::process_setup::runtime;
 use crate::cli::{exit_code, output};
 use cluster_client::support_bundle::SupportBundle;
 use jiff::Timestamp;

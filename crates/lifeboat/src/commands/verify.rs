@@ -1,10 +1,10 @@
 //! Implements `etcd-lifeboat verify`.
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::etcd_connection::ConnectionArgs;
 use crate::cli::output::{self, Format};
+use crate::cli::process_setup::runtime;
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::verify_report::format_report;
 use clap::ValueEnum;
@@ -82,11 +82,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     bar.finish();
     let report = report?;
-    let text = match args.output {
+    output::print(&match args.output {
         Format::Json => output::json(&report)?,
         Format::Table => format_report(&report.file.display().to_string(), &report),
-    };
-    output::print(&text);
+    });
     Ok(exit_code::success_if(report.ok))
 }
 

@@ -1,9 +1,8 @@
 //! Implements `etcd-lifeboat volume-server`, which runs in the pod that mounts a node's volume.
 
-use crate::cli::async_runtime::{runtime, stop_on_signals};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
-use crate::cli::logging::{self, LogFormat};
+use crate::cli::process_setup::{LogFormat, runtime, start_logging, stop_on_signals};
 use host::sandbox;
 use repository::directory::DEFAULT_ROOT;
 use server::volume_copy_server::{self, VolumeServerOptions, VolumeServerOutcome};
@@ -60,7 +59,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         "--volume-path {}: no such directory; mount the volume there first",
         args.volume_path.display()
     );
-    logging::start(args.log_format);
+    start_logging(args.log_format);
     if let Err(problem) = sandbox::restrict_writes_to(&args.volume_path) {
         tracing::warn!(
             "cannot enable the filesystem sandbox: {problem}. Continuing without it, so this \

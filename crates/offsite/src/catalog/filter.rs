@@ -91,13 +91,13 @@ mod tests {
         let url = format!("file://{}", dir.path().display());
         let store = url.parse::<StoreUrl>().unwrap();
         let store = store.open(&StoreSettings::default()).unwrap();
-        for place in [
+        for prefix in [
             "h/manifest/0000000000000001/a-1-0000000000000001",
             "h/manifest/0000000000000002/a-1-0000000000000001",
             "h/manifest/0000000000000002/a-0000000000000001",
             "m/data/0000000000000003/b-0000000000000001",
         ] {
-            let name = format!("{ROOT}/{place}/20270102T150405Z/x.age");
+            let name = format!("{ROOT}/{prefix}/20270102T150405Z/x.age");
             store.put(&name, "x".into()).unwrap();
         }
         let dirs = |node, cluster| {
@@ -105,8 +105,8 @@ mod tests {
             whose.manifest_dirs(&*store).unwrap()
         };
         assert_eq!(dirs(Some("a-1"), None).len(), 2);
-        let one = "lifeboat1/h/manifest/0000000000000002/a-0000000000000001";
-        assert_eq!(dirs(Some("a"), None), [one]);
+        let expected = "lifeboat1/h/manifest/0000000000000002/a-0000000000000001";
+        assert_eq!(dirs(Some("a"), None), [expected]);
         assert_eq!(dirs(Some("a"), Some(1)), [""; 0]);
         assert_eq!(dirs(None, None).len(), RetentionClass::ALL.len());
         assert_eq!(list_clusters(&*store).unwrap(), BTreeSet::from([1, 2, 3]));

@@ -79,7 +79,7 @@ pub(crate) fn to_candidates(known: &[(&OffsiteBackup, BackupMetadata)]) -> Vec<B
                 ..recorded.clone()
             };
             let node = copy.key.lineage.node.as_str();
-            let life = match seen
+            let current = match seen
                 .get(node)
                 .filter(|(_, _, before, _)| *before == recorded)
             {
@@ -90,13 +90,13 @@ pub(crate) fn to_candidates(known: &[(&OffsiteBackup, BackupMetadata)]) -> Vec<B
                     since: known.started_at,
                     ..named
                 },
-                Some((before, _, _, life)) if before.key.lineage == copy.key.lineage => {
-                    life.clone()
+                Some((before, _, _, current)) if before.key.lineage == copy.key.lineage => {
+                    current.clone()
                 }
                 _ => named,
             };
-            seen.insert(node, (copy, known.revision, recorded, life.clone()));
-            life
+            seen.insert(node, (copy, known.revision, recorded, current.clone()));
+            current
         });
         BackupCandidate {
             sequence,
@@ -131,7 +131,7 @@ fn compare_histories(newer: &BackupCandidate, older: &BackupCandidate) -> Histor
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::select::cluster_succession::tests::copies;
+    use crate::catalog::cluster_backups::tests::copies;
 
     /// Returns the revisions of the superseded backups, all of one incarnation.
     fn superseded(all: &[(&str, u64, u32, i64)]) -> Vec<i64> {

@@ -100,11 +100,11 @@ pub fn resolve_latest(
         found.are_beside = true;
         return Ok(Some(found));
     }
-    let at_work = rivals.into_iter().filter(|rival| {
+    let active = rivals.into_iter().filter(|rival| {
         // Incarnations that ended before this one began are handled below.
         began.as_ref().is_some_and(|began| rival.created > *began)
     });
-    for rival in at_work {
+    for rival in active {
         if let Ok(other) = read(rival)
             && is_other_cluster(&record, &other)
         {
@@ -151,12 +151,12 @@ pub fn resolve_latest(
         .take(MAX_MANIFEST_READS)
     {
         let is_earlier = |copy: &&&OffsiteBackup| {
-            let (one, other) = (&copy.key.lineage, &end.key.lineage);
+            let (own, other) = (&copy.key.lineage, &end.key.lineage);
             // The final backup of a previous cluster has its own lineage.
-            let is_of_life = one == other
+            let is_related = own == other
                 || end.key.is_final_backup()
-                    && (one.cluster, &one.node) == (other.cluster, &other.node);
-            is_of_life && copy.created <= end.created && copy.key != end.key
+                    && (own.cluster, &own.node) == (other.cluster, &other.node);
+            is_related && copy.created <= end.created && copy.key != end.key
         };
         let mut earlier = copies
             .iter()
@@ -178,10 +178,10 @@ pub fn resolve_latest(
             }
         }
     }
-    let is_of_its_own =
+    let is_distinct =
         |end: &&(&OffsiteBackup, BackupMetadata)| !is_superseded(end, known.iter().chain(&of_ends));
-    let of_their_own: Vec<_> = of_ends.iter().filter(is_of_its_own).cloned().collect();
-    known.extend(of_their_own);
+    let distinct: Vec<_> = of_ends.iter().filter(is_distinct).cloned().collect();
+    known.extend(distinct);
     let candidates = to_candidates(&known);
     let is_settled = is_settled(&candidates);
     let named = |wanted: &BackupCandidate| {
@@ -189,7 +189,7 @@ pub fn resolve_latest(
         let (copy, record) = known.find(|(copy, _)| copy.key.relative_name() == wanted.name)?;
         Some((OffsiteBackup::clone(copy), record.clone()))
     };
-    let latest = select_latest::select_latest(&candidates, |one| one.cluster_uid.clone());
+    let latest = select_latest::select_latest(&candidates, |backup| backup.cluster_uid.clone());
     let Some(latest) = latest else {
         return Ok(Some(found));
     };
@@ -257,7 +257,7 @@ fn newest_of_other_nodes<'c>(copies: &[&'c OffsiteBackup]) -> Vec<&'c OffsiteBac
         .and_then(|newest| parse_backup_time(&newest.created));
     let mut seen: BTreeSet<_> = copies
         .first()
-        .map(|one| &one.key.lineage.node)
+        .map(|copy| &copy.key.lineage.node)
         .into_iter()
         .collect();
     let others = copies.iter().filter(|copy| {

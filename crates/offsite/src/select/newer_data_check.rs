@@ -73,7 +73,7 @@ pub(super) fn check_other_nodes(
     notify: SelectionNoticeSink<'_>,
 ) {
     let mut all: Vec<_> = related.iter().filter(|copy| counts(copy)).collect();
-    all.sort_by(|one, other| other.created.cmp(&one.created));
+    all.sort_by(|a, b| b.created.cmp(&a.created));
     if let Some(newer) = find_newer_on_other_node(chosen, &all) {
         notify(SelectionNotice::NewerOnOtherNode {
             chosen,
@@ -138,9 +138,9 @@ pub(super) fn check_quorum(
     notify: SelectionNoticeSink<'_>,
 ) {
     let repository = Repository::open(dir).ok();
-    let brought =
+    let local =
         repository.and_then(|repository| select_backup(&repository, Some(&copy.backup)).ok());
-    let Some(brought) = brought.filter(|brought| !brought.record.linearized) else {
+    let Some(local) = local.filter(|local| !local.record.linearized) else {
         return;
     };
     let mut all = list_cluster_backups(store, copy.key.lineage.cluster).unwrap_or_default();
@@ -149,10 +149,10 @@ pub(super) fn check_quorum(
     if let Some(own) = all.iter().find(|own| own.key == copy.key).cloned() {
         all.retain(|other| !is_other_cluster(other, &own));
     }
-    let life = brought.record.incarnation.as_ref();
+    let began = local.record.incarnation.as_ref();
     notify(SelectionNotice::NoQuorum {
         copy,
-        newer: life.and_then(|since| nearest_with_higher_revision(copy, &all, since)),
+        newer: began.and_then(|since| nearest_with_higher_revision(copy, &all, since)),
         store: &store.name(),
     });
 }

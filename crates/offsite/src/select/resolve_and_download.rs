@@ -2,14 +2,15 @@
 //! backups if the newest one is lost.
 
 use crate::catalog::backups::{OffsiteBackup, OffsiteListing, list_backups_and_missing};
-use crate::catalog::cluster_backups::{GROUP_WINDOW, group_by_cluster_backup, is_other_cluster};
+use crate::catalog::cluster_backups::{
+    GROUP_WINDOW, group_by_cluster_backup, is_other_cluster, is_single_succession,
+};
 use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::restorability::check_restorability;
 use crate::download::backup::fetch;
 use crate::download::error::FetchError;
 use crate::encryption::AgeIdentities;
 use crate::format::UploadLineage;
-use crate::select::cluster_succession::is_single_succession;
 use crate::select::latest::resolve_latest;
 use crate::select::newer_data_check;
 use crate::select::notice::{SelectionNotice, SelectionNoticeSink, list_command};
@@ -453,10 +454,8 @@ impl BackupSelectionCriteria<'_> {
                 seen,
                 monitor,
             );
-            if let (Some(seen), Err(FetchError::AlreadyDownloaded { path: place })) =
-                (seen, &fetched)
-            {
-                notify(SelectionNotice::StaleRevisionBump { seen, path: place });
+            if let (Some(seen), Err(FetchError::AlreadyDownloaded { path })) = (seen, &fetched) {
+                notify(SelectionNotice::StaleRevisionBump { seen, path });
             }
             if matches!(fetched, Ok(_) | Err(FetchError::AlreadyDownloaded { .. })) {
                 end_progress();
@@ -544,8 +543,8 @@ mod tests {
     #[test]
     fn ambiguous_name_requires_revision() {
         let dir = tempfile::tempdir().unwrap();
-        let place: StoreUrl = format!("file://{}", dir.path().display()).parse().unwrap();
-        let store = place.open(&StoreSettings::default()).unwrap();
+        let url: StoreUrl = format!("file://{}", dir.path().display()).parse().unwrap();
+        let store = url.open(&StoreSettings::default()).unwrap();
         let name = "2026-12-21_030000";
         let at = |node, revision| OffsiteBackup {
             revision,

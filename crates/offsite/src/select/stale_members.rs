@@ -115,13 +115,13 @@ pub fn nearest_with_higher_revision<'c>(
 /// where a node's revision fell.
 pub fn sort_by_highest_revision(copies: &mut [OffsiteBackup]) {
     let mut later = BTreeMap::new();
-    let of_life = copies.iter().take_while(|copy| {
+    let current = copies.iter().take_while(|copy| {
         let later = later.insert(node(copy), copy.revision);
         later.is_none_or(|later| later >= copy.revision)
     });
-    let of_life = of_life.count();
-    let of_life = copies.get_mut(..of_life).unwrap_or_default();
-    of_life.sort_by_key(|copy| std::cmp::Reverse(copy.revision));
+    let current = current.count();
+    let current = copies.get_mut(..current).unwrap_or_default();
+    current.sort_by_key(|copy| std::cmp::Reverse(copy.revision));
 }
 
 /// A backup from another node with much newer data.
@@ -176,7 +176,7 @@ pub fn find_newer_on_other_node<'c>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::select::cluster_succession::tests::copies;
+    use crate::catalog::cluster_backups::tests::copies;
 
     /// Returns the node of the newest backup that is not stale.
     fn newest(all: &[(&str, u64, u32, i64)]) -> String {

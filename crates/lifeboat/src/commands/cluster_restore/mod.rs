@@ -2,12 +2,12 @@
 
 pub(crate) mod terminal;
 
-use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::{RollForwardArgs, SourceArgs};
 use crate::cli::color::Painter;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::etcd_connection::UserArgs;
 use crate::cli::output::{self, Format};
+use crate::cli::process_setup::runtime;
 use crate::cli::prompt::Confirmation;
 use anyhow::anyhow;
 use recovery::diagnosis::{

@@ -4,8 +4,8 @@ use super::history_output::{self, HistoryFormat};
 use super::object_output::{self, ObjectOutputArgs};
 use super::top;
 use super::upgrade_check::{self, TargetVersionArgs, UpgradeFormat};
-use crate::cli::async_runtime::runtime;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
+use crate::cli::process_setup::runtime;
 use crate::commands::objects::object_history::LogArgs;
 use crate::commands::objects::selector_args::{
     ObjectSelectorArgs, PointInTimeArgs, parse_optional_time,

@@ -3,11 +3,11 @@
 use super::raw_keys::{
     describe_key_range, escape_bytes, key_range, open_key_state, parse_point_in_time,
 };
-use crate::cli::async_runtime::runtime;
 use crate::cli::backup_source::SourceArgs;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output;
+use crate::cli::process_setup::runtime;
 use crate::cli::prompt::Confirmation;
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{Context, ensure};

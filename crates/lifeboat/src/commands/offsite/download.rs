@@ -2,7 +2,7 @@
 
 use super::{DestinationArgs, FilterArgs};
 use crate::cli::backup_source::download;
-use crate::cli::verify_report;
+use crate::cli::verify_report::format_report;
 use crate::cli::{exit_code, output};
 use anyhow::Context;
 use disk::durable_file;
@@ -90,10 +90,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         to: &args.to,
     };
     let (path, report) = download(&request, &*store, &options)?;
-    output::print(&verify_report::format_report(
-        &path.display().to_string(),
-        &report,
-    ));
+    output::print(&format_report(&path.display().to_string(), &report));
     hold_downloaded_backup(&args.to, &path);
     Ok(exit_code::success_if(report.ok))
 }

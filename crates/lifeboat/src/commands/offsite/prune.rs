@@ -3,7 +3,7 @@
 use super::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
-use offsite::catalog::backups::{OffsiteBackup, list_backups};
+use offsite::catalog::backups::list_backups;
 use offsite::prune::prune;
 use std::collections::BTreeSet;
 use text::escape::counted;
@@ -33,12 +33,6 @@ pub(super) struct Args {
     dry_run: bool,
 }
 
-fn distinct_cluster_ids(copies: &[OffsiteBackup]) -> Vec<String> {
-    let ids = copies.iter().map(|copy| copy.key.lineage.cluster);
-    let ids: BTreeSet<_> = ids.collect();
-    ids.into_iter().map(|id| format!("{id:x}")).collect()
-}
-
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     if args.forget && args.filter.node.is_none() && args.filter.cluster.is_none() {
         return Err(usage_error(
@@ -48,7 +42,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     }
     let store = args.dest.open()?;
     if args.forget && args.filter.cluster.is_none() {
-        let clusters = distinct_cluster_ids(&list_backups(&*store, &args.filter.to_filter())?);
+        let copies = list_backups(&*store, &args.filter.to_filter())?;
+        let ids: BTreeSet<_> = copies.iter().map(|copy| copy.key.lineage.cluster).collect();
+        let clusters: Vec<_> = ids.iter().map(|id| format!("{id:x}")).collect();
         if clusters.len() > 1 {
             return Err(usage_error(format!(
                 "more than one cluster at this destination has a node with this name: {}. \

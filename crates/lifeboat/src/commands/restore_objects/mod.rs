@@ -6,7 +6,7 @@ mod plan_output;
 mod selection;
 mod server_history;
 
-use crate::cli::async_runtime::runtime;
+use crate::cli::process_setup::runtime;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::PointInTimeArgs;
 pub(crate) use args::Args;

@@ -5,9 +5,9 @@
 use super::flags::SpaceFlags;
 use super::object_deletion::{confirm_and_delete, print_restore_hint};
 use super::report::{SpaceReport, overview};
-use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
+use crate::cli::process_setup::runtime;
 use crate::cli::prompt::Confirmation;
 use crate::commands::objects::kubectl_plugin::NodeSelectionArgs;
 use anyhow::{anyhow, bail};

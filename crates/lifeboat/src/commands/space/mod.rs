@@ -12,10 +12,10 @@ use self::flags::SpaceFlags;
 #[cfg(feature = "kubernetes")]
 use self::object_deletion::{confirm_and_delete, print_restore_hint};
 use self::report::{SpaceReport, overview};
-use crate::cli::async_runtime::runtime;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
+use crate::cli::process_setup::runtime;
 use crate::cli::prompt::Confirmation;
 use crate::commands::cluster_restore::terminal::TerminalConsole;
 use crate::commands::objects::selector_args::EtcdPrefixArgs;
