@@ -15,7 +15,7 @@ use object_restore::cluster::{self, DynamicClient, RestorePlanRequest, Validated
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, gitops_warnings};
 use plan_output::{print_event, qualified_name};
 use queries::remote::command;
-use queries::{BEFORE_DELETION, GetQuery};
+use queries::{GetQuery, PointInTime};
 use selection::{
     is_partial_selection, missing_names, named_volumes, selected_namespace, split_by_name,
     with_dependencies,
@@ -45,13 +45,10 @@ async fn read_past_objects(
     args: &Args,
     history: &ServerHistory,
     namespace: &str,
+    at: PointInTime,
 ) -> anyhow::Result<FetchedObjects> {
-    let point = PointInTimeArgs {
-        at: args.at_revision.is_none().then(|| args.at.clone()),
-        at_revision: args.at_revision,
-    };
     // Each object has its own deletion time.
-    let selectors = if point.at.as_deref() == Some(BEFORE_DELETION) {
+    let selectors = if matches!(at, PointInTime::BeforeDeletion) {
         split_by_name(&args.objects)
     } else {
         vec![args.objects.clone()]
@@ -60,7 +57,7 @@ async fn read_past_objects(
     for selector in &selectors {
         let command = command::get(&GetQuery {
             objects: with_dependencies(selector)?.to_selector(namespace),
-            at: point.point_in_time()?,
+            at,
         });
         match history.servers.ask(&command).await {
             Ok(lines) => {
@@ -102,7 +99,12 @@ async fn restore(
         // The query can take minutes, and a deleted namespace's volumes would be gone by then.
         cluster::retain_namespace_volumes(api, &target_namespace, args.yes, &print_event).await?;
     }
-    let mut past = match read_past_objects(args, history, namespace).await {
+    let point = PointInTimeArgs {
+        at: args.at_revision.is_none().then(|| args.at.clone()),
+        at_revision: args.at_revision,
+    };
+    let requested = point.point_in_time()?;
+    let mut past = match read_past_objects(args, history, namespace, requested).await {
         // A mistyped namespace has no history.
         Err(problem) if !cluster::has_namespace(api, &target_namespace).await => anyhow::bail!(
             "{}\nNamespace {target_namespace} does not currently exist. Check the spelling.",
@@ -146,8 +148,7 @@ async fn restore(
         output::print(&plan_output::manifests_yaml(&manifests)?);
     } else {
         output::print(&format!("{}\n", args.nodes.cluster.describe_target().await));
-        let by_revision = args.at_revision.is_some();
-        output::print(&plan_output::restore_plan(&plan, past.at, by_revision));
+        output::print(&plan_output::restore_plan(&plan, past.at, requested));
         let changes: String = changes.iter().map(field_diff::diff).collect();
         output::print(&changes);
         let mut notes = plan.items.iter().flat_map(|item| &item.notes);
@@ -195,7 +196,8 @@ async fn restore(
         } else {
             "nothing to restore"
         });
-        return Ok(exit_code::success_if(missing.is_empty()));
+        let is_incomplete = args.yes && !past.problems.is_empty();
+        return Ok(exit_code::success_if(missing.is_empty() && !is_incomplete));
     }
     if args.output.is_some() {
         return Ok(exit_code::success_if(past.problems.is_empty()));

@@ -9,6 +9,7 @@ use object_restore::cluster::{
     ApplyOutcome, ExportedManifest, ObjectRestoreEvent, UndoPlan, counted_kind,
 };
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestorePlan, PlanItem};
+use queries::PointInTime;
 use std::collections::BTreeMap;
 use text::display::format_local;
 use text::shell::ShellCommand;
@@ -25,10 +26,12 @@ fn row(action: &str, id: &ObjectId, note: &str) -> [String; 4] {
 pub(super) fn restore_plan(
     plan: &ObjectRestorePlan,
     at: Option<Timestamp>,
-    by_revision: bool,
+    requested: PointInTime,
 ) -> String {
     let mut text = String::new();
-    if let Some(at) = at {
+    if let PointInTime::Revision(revision) = requested {
+        text += &format!("Restore plan for objects as of revision {revision}:\n");
+    } else if let Some(at) = at {
         text += &format!("Restore plan for objects as of {}:\n", format_local(at));
     }
     let mut reasons: BTreeMap<&str, BTreeMap<&str, usize>> = BTreeMap::new();
@@ -49,7 +52,7 @@ pub(super) fn restore_plan(
                 continue;
             }
         };
-        let notes = pin_rerun(&item.notes.join("; "), at, by_revision);
+        let notes = pin_commands(&item.notes.join("; "), at, requested);
         rows.push(row(label, &item.id, &notes));
     }
     if !rows.is_empty() {
@@ -66,14 +69,19 @@ pub(super) fn restore_plan(
     text
 }
 
-/// Makes advice to rerun the command select the same point in time. Without `--at`, a rerun would
-/// use the most recent deletion, which may be that of an empty replacement object. A command with
-/// `--at-revision` is already exact, and rejects `--at`.
-fn pin_rerun(notes: &str, at: Option<Timestamp>, by_revision: bool) -> String {
+/// Makes suggested commands select the same point in time as this one. By default, they would use
+/// the most recent deletion, which may be that of an empty or faulty replacement object.
+fn pin_commands(notes: &str, at: Option<Timestamp>, requested: PointInTime) -> String {
     const AGAIN: &str = "run this command again";
-    let Some(at) = at.filter(|_| !by_revision) else {
-        return notes.into();
+    const RESTORE: &str = "kubectl lifeboat restore";
+    let restore = ShellCommand::new(RESTORE);
+    let (restore, at) = match requested {
+        PointInTime::Revision(revision) => (restore.option("--at-revision", revision), None),
+        PointInTime::Time(time) => (restore.option("--at", time), at),
+        PointInTime::Newest | PointInTime::BeforeDeletion => (restore, at),
     };
+    let notes = notes.replace(RESTORE, &restore.to_string());
+    let Some(at) = at else { return notes };
     let at = ShellCommand::fragment().option("--at", at);
     notes.replace(AGAIN, &format!("{AGAIN} with {at}"))
 }
@@ -169,9 +177,24 @@ mod tests {
     fn rerun_advice_adds_a_time_only_if_no_revision_was_given() {
         let notes = "delete the PVC and run this command again";
         let at = Some(Timestamp::UNIX_EPOCH);
-        assert_eq!(pin_rerun(notes, at, true), notes);
-        let pinned = pin_rerun(notes, at, false);
+        assert_eq!(pin_commands(notes, at, PointInTime::Revision(7)), notes);
+        let pinned = pin_commands(notes, at, PointInTime::BeforeDeletion);
         assert!(pinned.contains("again with --at"), "{pinned}");
         assert!(pinned.contains("1970-01-01T00:00:00Z"), "{pinned}");
+    }
+
+    #[test]
+    fn suggested_restore_keeps_the_requested_point() {
+        let notes = "run: kubectl lifeboat restore job/j";
+        let pinned = |requested| pin_commands(notes, None, requested);
+        assert_eq!(pinned(PointInTime::BeforeDeletion), notes);
+        assert_eq!(
+            pinned(PointInTime::Revision(7)),
+            "run: kubectl lifeboat restore --at-revision 7 job/j"
+        );
+        assert_eq!(
+            pinned(PointInTime::Time(Timestamp::UNIX_EPOCH)),
+            "run: kubectl lifeboat restore --at 1970-01-01T00:00:00Z job/j"
+        );
     }
 }

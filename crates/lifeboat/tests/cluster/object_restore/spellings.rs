@@ -46,6 +46,8 @@ pub(crate) fn current_commands_and_flags_work(cluster: &OperatorCluster) {
         plan.contains("data.color\n    - red\n    + green"),
         "{plan}"
     );
+    let heading = format!("as of revision {revision}:");
+    assert!(plan.contains(&heading), "{plan}");
     assert!(plan.contains("No changes were made"), "{plan}");
     assert_eq!(live(), red, "{plan}");
 
