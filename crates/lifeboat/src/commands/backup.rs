@@ -28,6 +28,9 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A backup consists of a snapshot of the local etcd member and an archive of the node's
 /// control-plane files. The snapshot is read back from disk and verified. Each backup is stored in
 /// a directory named after the time it was taken.
+///
+/// Use a separate backup directory for each etcd cluster. If the disk is low on space (see
+/// --min-free), this command removes older backups from the directory, including scheduled ones.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
