@@ -14,7 +14,10 @@ const RUN_BY_PODS: [&str; 4] = ["operator", "request-backup", "send-backup", "vo
 /// Source paths whose messages belong to one command, and may therefore name only its flags.
 const COMMAND_SOURCES: [(&str, &str); 6] = [
     ("recovery/src/diagnosis", "cluster-restore"),
-    ("recovery/src/operations/resume.rs", "cluster-restore"),
+    (
+        "recovery/src/operations/join_and_resume.rs",
+        "cluster-restore",
+    ),
     ("recovery/src/operations/restore.rs", "cluster-restore"),
     ("recovery/src/operations/rollback.rs", "cluster-restore"),
     ("restore/src/refusal.rs", "cluster-restore"),
