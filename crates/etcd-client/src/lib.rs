@@ -18,7 +18,6 @@ use channel::{DIAL_TIMEOUT, format_error_chain, open};
 pub use error::MemberError;
 use error::{STALL_TIMEOUT, causes, closed_connection_hint};
 pub use http_get::fetch_peer_client_urls;
-pub use maintenance::{Alarm, AlarmKind};
 pub use metrics::{MemberMetrics, local_metrics, peer_metrics};
 use prost::Message;
 use std::error::Error;
@@ -96,6 +95,24 @@ pub enum HashKvOutcome {
     Compacted,
     /// The member has not reached the requested revision.
     Future,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AlarmKind {
+    /// NOSPACE: a member's database has reached its quota.
+    NoSpace,
+    /// CORRUPT: a member's data differs from that of its peers.
+    Corrupt,
+    /// An alarm type that etcd-lifeboat does not know.
+    Other(i32),
+}
+
+/// An active alarm. It persists across restarts until it is disarmed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Alarm {
+    /// The member that raised the alarm. It may have left the cluster since.
+    pub member_id: u64,
+    pub kind: AlarmKind,
 }
 
 /// A client that is connected to one etcd member.

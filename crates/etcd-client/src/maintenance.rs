@@ -4,7 +4,7 @@
 use super::api::kv_client::KvClient;
 use super::api::lease_client::LeaseClient;
 use super::api::maintenance_client::MaintenanceClient;
-use super::{MemberClient, MemberError, api};
+use super::{Alarm, AlarmKind, MemberClient, MemberError, api};
 use crate::membership::CHANGE_TIMEOUT;
 use std::time::Duration;
 
@@ -131,22 +131,4 @@ impl MemberClient {
         let _ = tokio::time::timeout(CHANGE_TIMEOUT, client.lease_revoke(request)).await;
         Ok(true)
     }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AlarmKind {
-    /// NOSPACE: a member's database has reached its quota.
-    NoSpace,
-    /// CORRUPT: a member's data differs from that of its peers.
-    Corrupt,
-    /// An alarm type that etcd-lifeboat does not know.
-    Other(i32),
-}
-
-/// An active alarm. It persists across restarts until it is disarmed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Alarm {
-    /// The member that raised the alarm. It may have left the cluster since.
-    pub member_id: u64,
-    pub kind: AlarmKind,
 }

@@ -93,7 +93,8 @@ fn imports(tokens: &[TokenTree], before: &[String], out: &mut Vec<(String, Modul
                 imports(&inner, &path, out);
             }
             Some(token) if is_punct(Some(token), '*') => out.push(("*".into(), path)),
-            _ if path.is_empty() => {}
+            // A trailing comma imports nothing.
+            _ if path.is_empty() || tree.is_empty() => {}
             rest => {
                 if path.last().is_some_and(|last| last == "self") {
                     path.pop();

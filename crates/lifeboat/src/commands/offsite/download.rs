@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite fetch`.
 
-use super::{DestinationArgs, FilterArgs};
+use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::backup_source::download;
 use crate::cli::verify_report::format_report;
 use crate::cli::{exit_code, output};

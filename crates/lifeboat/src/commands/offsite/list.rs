@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite list`.
 
-use super::{DestinationArgs, FilterArgs, format_utc};
+use super::destination_args::{DestinationArgs, FilterArgs, format_utc};
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};

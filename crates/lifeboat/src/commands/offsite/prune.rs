@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite prune`.
 
-use super::{DestinationArgs, FilterArgs};
+use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use offsite::catalog::backups::list_backups;

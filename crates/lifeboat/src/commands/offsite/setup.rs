@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite keygen`, `lifecycle` and `probe`, which set up a destination.
 
-use super::DestinationArgs;
+use super::destination_args::DestinationArgs;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use disk::durable_file;

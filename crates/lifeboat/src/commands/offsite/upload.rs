@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite copy`.
 
-use super::{DestinationArgs, format_utc};
+use super::destination_args::{DestinationArgs, format_utc};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;

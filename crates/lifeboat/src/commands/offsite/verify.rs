@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite verify`.
 
-use super::{DestinationArgs, FilterArgs};
+use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::{exit_code, output};
 use jiff::Timestamp;

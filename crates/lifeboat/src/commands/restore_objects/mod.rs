@@ -152,7 +152,7 @@ async fn restore(
         let changes: String = changes.iter().map(field_diff::diff).collect();
         output::print(&changes);
         let mut notes = plan.items.iter().flat_map(|item| &item.notes);
-        if args.nodes.cluster.overrides_cluster() && notes.any(|note| note.contains("kubectl ")) {
+        if args.nodes.cluster.overrides_cluster() && notes.any(|note| note.contains("kubectl")) {
             output::note(
                 "warning: the commands in the notes use your current kubectl context; to run them \
                  against this cluster, add the same --context, --kubeconfig or --server flag",

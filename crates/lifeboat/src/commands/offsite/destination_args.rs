@@ -1,0 +1,60 @@
+//! Defines the arguments and the time format that the `offsite` commands share.
+
+use jiff::Timestamp;
+use offsite::catalog::filter::OffsiteFilter;
+use offsite::store::{Store, StoreSettings, StoreUrl};
+use std::path::PathBuf;
+
+/// The off-site destination.
+#[derive(Debug, clap::Args)]
+pub(super) struct DestinationArgs {
+    /// Off-site destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or
+    /// file:///DIRECTORY
+    #[arg(value_name = "URL")]
+    pub(super) place: StoreUrl,
+    /// Directory containing credentials and settings, such as a mounted Secret. Each file overrides
+    /// the environment variable of the same name
+    #[arg(long, value_name = "DIR")]
+    pub(super) credentials: Option<PathBuf>,
+}
+
+impl DestinationArgs {
+    pub(super) fn open(&self) -> anyhow::Result<Box<dyn Store + Send>> {
+        self.open_with(StoreSettings::default())
+    }
+
+    pub(super) fn open_with(
+        &self,
+        settings: StoreSettings,
+    ) -> anyhow::Result<Box<dyn Store + Send>> {
+        Ok(self.place.open(&StoreSettings {
+            credentials: self.credentials.clone(),
+            ..settings
+        })?)
+    }
+}
+
+/// Filters for off-site backups.
+#[derive(Debug, clap::Args)]
+pub(super) struct FilterArgs {
+    /// Only include backups from this node
+    #[arg(long, value_name = "NAME")]
+    pub(super) node: Option<String>,
+    /// Only include backups from this cluster
+    #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
+    pub(super) cluster: Option<u64>,
+}
+
+impl FilterArgs {
+    pub(super) fn to_filter(&self) -> OffsiteFilter<'_> {
+        OffsiteFilter {
+            node: self.node.as_deref(),
+            cluster: self.cluster,
+        }
+    }
+}
+
+/// Formats a time in UTC, to the minute.
+pub(super) fn format_utc(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d %H:%M").to_string()
+}
