@@ -277,7 +277,7 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
     }
     let mut dice = Dice(1);
     let mut disturbances: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut checked, mut proven) = (0u64, 0u64);
+    let (mut checked, mut verified) = (0u64, 0u64);
     let mut next_disturbance = Instant::now() + Duration::from_secs(5);
     let mut next_sample = Instant::now();
     while checked < runs {
@@ -298,7 +298,7 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
                 }
                 checked += 1;
                 if checked.is_multiple_of(10) && is_whole(lifeboat, &backup)?.is_some() {
-                    proven += 1;
+                    verified += 1;
                 }
             }
         }
@@ -326,7 +326,7 @@ fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<
     let seconds = start.elapsed().as_secs();
     println!(
         "{checked} backups in {seconds} s; each contains every write acknowledged before it \
-         started; {proven} re-verified"
+         started; {verified} re-verified"
     );
     println!("disruptions: {disturbances:?}");
     for (number, node) in nodes.iter().enumerate() {

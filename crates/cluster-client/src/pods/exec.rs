@@ -154,7 +154,7 @@ pub struct ExecOutput {
     pub error_text: Option<String>,
 }
 
-/// Waits for the end of a command that a person watches: `on_progress` gets each line of its standard error at once.
+/// Waits for a remote command to exit, passing each line of its stderr to `on_progress`.
 pub async fn watch(
     process: &mut RemoteProcess,
     idle_timeout: Duration,

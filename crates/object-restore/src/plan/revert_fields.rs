@@ -203,7 +203,7 @@ impl FieldMerger {
         self.merge_leaf(path, old, live, managers)
     }
 
-    /// Returns the old or the live value if that side always wins for `path`, whoever manages it.
+    /// Returns the old or live value if `path` always takes it, regardless of its field manager.
     fn forced_value<V>(&self, path: &str, old: Option<V>, live: Option<V>) -> Option<Option<V>> {
         let is = |group: &str, kind: &str| self.id.is(group, kind);
         // A Deployment numbers its rollouts with this annotation.

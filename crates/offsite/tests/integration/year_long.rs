@@ -296,7 +296,8 @@ fn every_month_is_restorable_after_a_year_of_faults() {
         months.insert(copy.created.get(..7).unwrap().to_string());
     }
     println!(
-        "{created} copies, {failed} failed, {harmed} objects harmed; {came} of {} come back, {lost} are marked; months {months:?}",
+        "{created} uploads, {failed} failed, {harmed} objects corrupted or deleted; {came} of {} \
+         backups are restorable, {lost} are expired or lost; months {months:?}",
         all.len()
     );
     assert!(came > 100);
