@@ -4,6 +4,7 @@ mod archive;
 mod bench;
 mod bill_of_materials;
 mod book;
+mod catalog;
 pub mod command;
 mod demo;
 mod dependencies;
@@ -62,6 +63,8 @@ enum Command {
     Soak(soak::Args),
     /// Damage a member at random and follow the recovery advice, for many seeds
     Recovery(recovery::Args),
+    /// Simulate many cluster histories and check which off-site backup is selected
+    Catalog(catalog::Args),
     /// Build another version and test it together with this one
     Skew(skew::Args),
     /// Build the documentation as a book, in target/book
@@ -122,6 +125,7 @@ fn main() -> anyhow::Result<()> {
         Command::Types => types::run(),
         Command::Upgrades => types::upgrades(),
         Command::Demo(args) => demo::run(&args),
+        Command::Catalog(args) => catalog::run(&args),
         Command::Recovery(args) => recovery::run(&args),
         Command::Skew(args) => skew::run(&args),
         Command::Soak(args) => soak::run(&args),

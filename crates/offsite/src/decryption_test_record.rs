@@ -22,10 +22,17 @@ pub fn newest_if_undecryptable(
     identities: Option<&AgeIdentities>,
 ) -> Option<OffsiteBackup> {
     let (node, cluster) = (None, Some(cluster));
-    let newest = list_backups(store, &OffsiteFilter { node, cluster })
-        .ok()?
-        .into_iter()
-        .next()?;
+    let newest = list_backups(
+        store,
+        &OffsiteFilter {
+            node,
+            cluster,
+            lineage: None,
+        },
+    )
+    .ok()?
+    .into_iter()
+    .next()?;
     let read = load_manifest(store, &newest.key, identities, None);
     read.is_err_and(|error| error.needs_other_key())
         .then_some(newest)

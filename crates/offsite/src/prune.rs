@@ -1,19 +1,16 @@
 //! Deletes expired objects. Nodes never prune, so that a compromised node cannot erase backups.
 
-use crate::catalog::backups::{estimate_creation_times, latest_trusted_time};
+use crate::catalog::backups::{OffsiteListing, latest_trusted_time};
 use crate::catalog::filter::{OffsiteFilter, list_clusters};
+use crate::catalog::prune_rules::{RequiredPacks, is_past_grace};
 use crate::catalog::restorability::load_pack_references;
-use crate::format::{
-    OffsiteObjectKey, ROOT, RequiredPacks, RetentionClass, SidecarObjectKind, UploadLineage,
-    prunable_objects,
-};
-use crate::store::{Store, StoreError};
+use crate::format::{OffsiteObjectKey, ROOT, RetentionClass, SidecarObjectKind, UploadLineage};
+use crate::select::load_catalog::build_catalog;
+use crate::store::{Store, StoreError, StoredObject};
 use jiff::{SignedDuration, Timestamp};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// An orphaned companion object gets the same grace period as the object that it accompanied.
-const GRACE: SignedDuration = SignedDuration::from_hours(24);
 /// A policy can protect thousands of objects, so only the first errors are shown.
 const MAX_REPORTED_ERRORS: usize = 5;
 
@@ -63,7 +60,8 @@ pub fn prune(
         None => list_clusters(store)?,
     };
     let mut pruned = OffsitePruneReport::default();
-    // One cluster at a time, because the listings of all may not fit in memory.
+    // One cluster at a time, because the listings of all may not fit in memory. A successor with
+    // another cluster ID is therefore not seen, and the history that it replaced is retained.
     for cluster in clusters {
         prune_cluster(store, cluster, whose, forget, dry_run, &mut pruned)?;
     }
@@ -75,15 +73,14 @@ pub fn prune(
 
 /// Returns the store's time, because the local clock may be wrong. A directory has no clock, so its
 /// newest backup bounds the time. Inactive nodes keep their backups anyway.
-fn trusted_now(
-    store: &dyn Store,
-    manifests: &[(&OffsiteObjectKey, Option<Timestamp>)],
-    forget: bool,
-) -> Timestamp {
+fn trusted_now(store: &dyn Store, manifests: &[StoredObject], forget: bool) -> Timestamp {
     if let Some((theirs, _)) = store.clock() {
         return theirs;
     }
-    let written = manifests.iter().filter_map(|(_, at)| *at).collect();
+    let manifests = manifests
+        .iter()
+        .filter(|own| own.name.parse::<OffsiteObjectKey>().is_ok());
+    let written = manifests.filter_map(|own| own.written_at).collect();
     let latest = latest_trusted_time(written).and_then(|at| at.checked_add(ACTIVE_WINDOW).ok());
     let latest = latest.filter(|_| !forget);
     Timestamp::now().min(latest.unwrap_or(Timestamp::MAX))
@@ -97,30 +94,46 @@ fn prune_cluster(
     dry_run: bool,
     pruned: &mut OffsitePruneReport,
 ) -> Result<(), StoreError> {
+    let list = |kind: &str| -> Result<Vec<_>, StoreError> {
+        let mut objects = Vec::new();
+        for class in RetentionClass::ALL {
+            objects
+                .extend(store.list(&format!("{ROOT}/{}/{kind}/{cluster:016x}", class.letter()))?);
+        }
+        Ok(objects)
+    };
+    let manifests = list("manifest")?;
+    let now = trusted_now(store, &manifests, forget);
+    let catalog = build_catalog(store, OffsiteListing::new(&manifests, now).copies, None)?;
+    // A clone can share a lineage with the selected node history, and must keep its backups.
+    let lineages = |is_wanted: bool| -> BTreeSet<_> {
+        let nodes = catalog.nodes().map(|(_, node)| node);
+        let nodes =
+            nodes.filter(|node| whose.lineage.is_none_or(|id| node.has_lineage(id)) == is_wanted);
+        nodes
+            .flat_map(|node| node.backups().map(|backup| &backup.key.lineage))
+            .collect()
+    };
+    let wanted = &lineages(true) - &lineages(false);
+    let is_selected = |key: &OffsiteObjectKey| {
+        whose.matches(&key.lineage)
+            && whose
+                .lineage
+                .is_none_or(|id| id == key.lineage.id || wanted.contains(&key.lineage))
+    };
+    let written = manifests
+        .iter()
+        .filter_map(|own| Some((own.name.clone(), own.written_at?)));
+    let written: HashMap<_, _> = written.collect();
     let mut sizes = HashMap::new();
     let mut keys = Vec::new();
-    let mut written = HashMap::new();
     let mut beside: BTreeMap<OffsiteObjectKey, Vec<String>> = BTreeMap::new();
-    for class in RetentionClass::ALL {
-        for kind in ["manifest", "data"] {
-            let dir = format!("{ROOT}/{}/{kind}/{cluster:016x}", class.letter());
-            for found in store.list(&dir)? {
-                if kind == "manifest"
-                    && let Some(at) = found.written_at
-                {
-                    written.insert(found.name.clone(), at);
-                }
-                if let Some(key) = SidecarObjectKind::parse_any_subject(&found.name)
-                    && whose.matches(&key.lineage)
-                {
-                    beside.entry(key).or_default().push(found.name);
-                } else if let Ok(key) = found.name.parse::<OffsiteObjectKey>()
-                    && whose.matches(&key.lineage)
-                {
-                    sizes.insert(found.name, found.bytes);
-                    keys.push(key);
-                }
-            }
+    for found in manifests.into_iter().chain(list("data")?) {
+        if let Some(key) = SidecarObjectKind::parse_any_subject(&found.name).filter(is_selected) {
+            beside.entry(key).or_default().push(found.name);
+        } else if let Some(key) = found.name.parse().ok().filter(is_selected) {
+            sizes.insert(found.name, found.bytes);
+            keys.push(key);
         }
     }
     let marked = beside.values().flatten();
@@ -154,13 +167,11 @@ fn prune_cluster(
             is_broken: has_lost || is_damaged,
         })
     };
-    let manifests = keys.iter().filter(|key| key.is_manifest());
-    let manifests = manifests.map(|key| (key, written.get(&key.to_string()).copied()));
-    let manifests: Vec<_> = manifests.collect();
-    let now = trusted_now(store, &manifests, forget);
-    let created = estimate_creation_times(manifests, now);
-    let created = |key: &OffsiteObjectKey| created.get(key).cloned().unwrap_or_default();
-    let mut expired = prunable_objects(&keys, &created, &needed, now, forget);
+    let mut expired = if forget {
+        keys.iter().filter(|key| is_past_grace(key, now)).collect()
+    } else {
+        catalog.prunable_objects(&keys, &needed, now)
+    };
     // The last backup of these lineages may be broken, so that an expired one must be retained.
     for (lineage, error) in unread.take() {
         let before = expired.len();
@@ -209,10 +220,9 @@ fn prune_cluster(
         pruned.removed += 1;
         pruned.removed_bytes += sizes.remove(&name).unwrap_or_default();
     }
-    let orphans = beside.into_iter().filter(|(key, _)| {
-        let is_old = now.duration_since(key.expires) > GRACE;
-        is_old && !sizes.contains_key(&key.to_string())
-    });
+    let orphans = beside
+        .into_iter()
+        .filter(|(key, _)| is_past_grace(key, now) && !sizes.contains_key(&key.to_string()));
     for name in orphans.flat_map(|(_, names)| names) {
         if !dry_run {
             match store.remove(&name) {

@@ -5,8 +5,9 @@
 //! bandwidth, but never yields a wrong backup.
 
 use crate::format::{
-    BackupPackRanges, FilledRetentionPeriods, ObjectLossKind, OffsiteObjectKey, OffsiteRetention,
-    PackReferences, ReferencedPack, UNIT_BYTES, UploadLineage, UploadLineageId, truncate_sha256,
+    BackupPackRanges, FilledRetentionPeriods, LabeledUpload, LineageLabel, ObjectLossKind,
+    OffsiteObjectKey, OffsiteRetention, PackReferences, ReferencedPack, UNIT_BYTES, UploadLineage,
+    UploadLineageId, truncate_sha256,
 };
 use crate::lifecycle_rules::PrematureExpiryRule;
 use crate::pack_listing::StoredPack;
@@ -74,6 +75,8 @@ pub(crate) struct PendingManifest {
     pub(crate) packs: Vec<(u32, u32)>,
     #[serde(default)]
     pub(crate) object: Option<ManifestDigest>,
+    #[serde(default)]
+    pub(crate) labeled: Option<LabeledUpload>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +104,7 @@ pub(crate) struct TrackedBackup {
 
 impl TrackedBackup {
     pub(crate) fn backed_up_at(&self) -> Option<Timestamp> {
-        parse_backup_time(&OffsiteObjectKey::parse_relative(&self.manifest)?.into_backup_name()?)
+        parse_backup_time(OffsiteObjectKey::parse_relative(&self.manifest)?.backup_name())
     }
 
     pub(crate) fn is_manifest_corrupt(&self) -> bool {
@@ -161,6 +164,9 @@ pub(crate) struct UploadState {
     /// The incarnation of the last upload, as recorded in its metadata.
     #[serde(rename = "life", default)]
     pub(crate) incarnation: Option<String>,
+    /// The last upload from this disk. Unlike `last`, it carries over to a new lineage.
+    #[serde(default)]
+    pub(crate) labeled: Option<LabeledUpload>,
 }
 
 impl UploadState {
@@ -230,6 +236,21 @@ impl UploadState {
         self.packs.insert(number, pack);
     }
 
+    /// Returns the upload that the next one descends from, even if an older version made it.
+    pub(crate) fn ancestor(&self) -> Option<LabeledUpload> {
+        self.labeled.clone().or_else(|| {
+            let last = self.last.as_ref()?;
+            Some(LabeledUpload {
+                manifest: OffsiteObjectKey::parse_relative(&last.manifest)?,
+                label: LineageLabel {
+                    began: self.incarnation.as_deref().and_then(parse_backup_time),
+                    revision: last.revision,
+                    ..LineageLabel::default()
+                },
+            })
+        })
+    }
+
     /// Records that a manifest was written.
     pub(crate) fn commit_upload(&mut self, written: PendingManifest) {
         if !written.packs.is_empty() {
@@ -241,6 +262,7 @@ impl UploadState {
                 read: None,
             });
         }
+        self.labeled = written.labeled;
         self.last = Some(written.copy);
         self.marks = written.marks;
         self.files = std::mem::take(&mut self.begun);

@@ -144,7 +144,9 @@ pub fn incarnation_name(
     let mut newest: BTreeMap<&str, &BackupCandidate> = BTreeMap::new();
     for backup in candidates.iter().filter(|backup| backup.name != new.name) {
         let recorded = backup.recorded_incarnation.as_ref();
-        let Some(recorded) = recorded.filter(|recorded| recorded.node == node) else {
+        // A renamed node is still the same member.
+        let is_same_member = backup.member_id == new.member_id;
+        let Some(recorded) = recorded.filter(|own| is_same_member || own.node == node) else {
             continue;
         };
         let known = newest.entry(&recorded.first).or_insert(backup);
@@ -175,7 +177,8 @@ fn is_same_incarnation(
     let is_other = |(uid, other): (&String, &String)| uid != other;
     let is_other_cluster = newer.cluster_id != older.cluster_id
         || (newer.cluster_uid.as_ref().zip(older.cluster_uid.as_ref())).is_some_and(is_other);
-    if is_other_cluster || !fits_same_raft_log(newer, older) {
+    let position = |backup: &BackupCandidate| (backup.consistent_index, backup.revision);
+    if is_other_cluster || !fit_one_raft_log(position(newer), position(older)) {
         return false;
     }
     match compare(newer, older) {
@@ -193,16 +196,15 @@ fn is_same_incarnation(
     }
 }
 
-/// Returns whether both backups can be states of the same Raft log. All members apply the same
-/// entries in order, and an entry creates at most one revision. A restore resets the index, but not
-/// the revision.
-fn fits_same_raft_log(first: &BackupCandidate, second: &BackupCandidate) -> bool {
-    let (Some(index), Some(second_index)) = (first.consistent_index, second.consistent_index)
-    else {
+/// Returns whether two pairs of Raft index and revision can be states of the same log. All members
+/// apply the same entries in order, and an entry creates at most one revision. A restore resets the
+/// index, but not the revision.
+pub fn fit_one_raft_log(first: (Option<u64>, i64), second: (Option<u64>, i64)) -> bool {
+    let ((Some(index), revision), (Some(second_index), second_revision)) = (first, second) else {
         return true;
     };
     let entries = i128::from(index) - i128::from(second_index);
-    let revisions = i128::from(first.revision) - i128::from(second.revision);
+    let revisions = i128::from(revision) - i128::from(second_revision);
     // Count from the earlier state to the later one.
     let revisions = if entries < 0 { -revisions } else { revisions };
     // At the same index, either state can be the earlier one.

@@ -5,10 +5,10 @@ use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An incarnation that has lasted this long is assumed to be the intended one.
-const SETTLED_AFTER: SignedDuration = SignedDuration::from_hours(24);
+pub const SETTLED_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// How long a lost cluster is still offered as an alternative.
-const LOST_CLUSTER_WINDOW: SignedDuration = SignedDuration::from_hours(32 * 24);
+pub const LOST_CLUSTER_WINDOW: SignedDuration = SignedDuration::from_hours(32 * 24);
 const MAX_ALTERNATIVES: usize = 3;
 
 /// The backup that `latest` resolves to.
@@ -122,7 +122,7 @@ fn with_most_data<'c>(
 
 /// Returns whether the current incarnation has lasted a day, after which scripts get its data
 /// instead of its predecessor's.
-pub fn is_settled(candidates: &[BackupCandidate]) -> bool {
+fn is_settled(candidates: &[BackupCandidate]) -> bool {
     let Some(newest) = candidates.iter().max_by_key(|backup| backup.order()) else {
         return false;
     };

@@ -341,7 +341,7 @@ fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
 
 #[test]
 fn pure_code_uses_no_files_network_or_clock() {
-    const PURE: [&str; 22] = [
+    const PURE: [&str; 28] = [
         "backup/src/quota/forecast.rs",
         "change-log/src",
         "cluster-api/src",
@@ -349,6 +349,12 @@ fn pure_code_uses_no_files_network_or_clock() {
         "etcd-space/src/plan",
         "kubernetes-objects/src",
         "object-restore/src/plan",
+        "offsite/src/catalog/cluster_history.rs",
+        "offsite/src/catalog/node_history.rs",
+        "offsite/src/catalog/prune_rules.rs",
+        "offsite/src/catalog/resolve.rs",
+        "offsite/src/catalog/segment.rs",
+        "offsite/src/format",
         "platform/src",
         "policy/src",
         "recovery/src/backup_compatibility.rs",

@@ -14,20 +14,19 @@ use std::path::Path;
 #[cfg(feature = "offsite")]
 use {
     super::progress_bar::TerminalProgress,
-    crate::cli::signal_guard::SignalGuard,
-    backup::stop_signal::StopSignalMonitor,
+    crate::cli::offsite_download::{download, split_lineage},
     disk::durable_file,
     disk::staging_dir::HiddenStagingDir,
+    offsite::catalog::filter::OffsiteFilter,
+    offsite::catalog::resolve::BackupRequest,
     offsite::download::error::FetchError,
     offsite::download::foreign_snapshots,
     offsite::encryption::AgeIdentities,
     offsite::format::{UploadLineage, UploadLineageId},
-    offsite::select::notice::SelectionNotice,
-    offsite::select::resolve_and_download::{BackupSelectionCriteria, DownloadOptions},
-    offsite::store::{Store, StoreSettings, StoreUrl},
+    offsite::select::downloader::{DownloadOptions, DownloadedBackup},
+    offsite::store::{StoreSettings, StoreUrl},
     repository::directory::parse_backup_time,
     repository::transfer::TransferError,
-    repository::verify::report::VerifyReport,
     std::path::PathBuf,
 };
 
@@ -36,7 +35,7 @@ use {
 pub(crate) struct SourceArgs {
     /// Private key file for decrypting off-site backups. To use an off-site backup, specify a URL
     /// such as s3://BUCKET/PREFIX instead of a backup name. The most recent backup is used unless
-    /// you append #NAME or #NODE
+    /// you append #NAME, #NODE or #@LINEAGE
     #[cfg(feature = "offsite")]
     #[arg(long, value_name = "FILE")]
     offsite_key: Option<PathBuf>,
@@ -161,49 +160,6 @@ impl SourceArgs {
     }
 }
 
-/// Selects, downloads and verifies an off-site backup, with prompts, warnings and a progress bar.
-#[cfg(feature = "offsite")]
-pub(crate) fn download(
-    request: &BackupSelectionCriteria<'_>,
-    store: &dyn Store,
-    options: &DownloadOptions<'_>,
-) -> anyhow::Result<(PathBuf, VerifyReport)> {
-    let notify = |notice: SelectionNotice<'_>| output::note(&notice.to_string());
-    let selection = request.select(
-        store,
-        options,
-        &|question, choices| Ok(prompt::choose(question, choices)?.into()),
-        &notify,
-    )?;
-    let bar = TerminalProgress::new();
-    let guard = SignalGuard::new()?;
-    let monitor = StopSignalMonitor(guard.stop.clone(), bar.clone());
-    let fetched = request.download(
-        store,
-        &selection,
-        options,
-        &monitor,
-        &|| bar.finish(),
-        &notify,
-    );
-    bar.finish();
-    // An interrupted verification looks like corruption, and the command must not continue.
-    anyhow::ensure!(!guard.stop.is_requested(), "interrupted");
-    let needs_other_key = fetched.as_ref().is_err_and(FetchError::needs_other_key);
-    fetched.map_err(|error| {
-        if needs_other_key && request.name.is_none() {
-            // A cluster that replaced a lost one may use a different key.
-            anyhow::anyhow!(
-                "{error}. Your key may still decrypt older backups; choose one from `{}` \
-                 and download it by name",
-                text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
-            )
-        } else {
-            error.into()
-        }
-    })
-}
-
 /// Asks which backup `latest` means if it is ambiguous because etcd was reset or restored.
 fn disambiguate_latest(
     selected: SelectedSnapshot,
@@ -236,7 +192,9 @@ impl Drop for TempDownload {
 
 #[cfg(feature = "offsite")]
 struct OffsiteBackupUrl<'n> {
+    text: &'n str,
     store: StoreUrl,
+    lineage: Option<UploadLineageId>,
     backup: Option<&'n str>,
     node: Option<&'n str>,
     /// If several backups match, selects the most recent one up to this point.
@@ -251,6 +209,9 @@ impl<'n> OffsiteBackupUrl<'n> {
             return Ok(None);
         }
         let (store, fragment) = text.split_once('#').unzip();
+        let (fragment, lineage) = split_lineage(fragment.unwrap_or_default())?;
+        // An empty fragment, as from an unset variable, must not mean `latest`.
+        let fragment = Some(fragment).filter(|rest| !rest.is_empty() || text.ends_with('#'));
         let is_backup = |fragment: &&str| {
             // The name may have a revision suffix.
             let name = fragment
@@ -266,6 +227,8 @@ impl<'n> OffsiteBackupUrl<'n> {
             ),
         };
         Ok(Some(OffsiteBackupUrl {
+            text,
+            lineage,
             store: store.unwrap_or(text).parse()?,
             backup,
             node,
@@ -288,8 +251,8 @@ impl<'n> OffsiteBackupUrl<'n> {
         let (path, url) = match self.download_foreign_snapshot(&fetched.0.path)? {
             Some(snapshot) => (snapshot, None),
             None => {
-                let path = self.download_to(key, &fetched.0.path);
-                let path = path.map_err(|error| match error.downcast_ref() {
+                let downloaded = self.download_to(key, &fetched.0.path);
+                let downloaded = downloaded.map_err(|error| match error.downcast_ref() {
                     Some(FetchError::Write { .. }) => anyhow::anyhow!(
                         "{error}\nOff-site backups are downloaded to a temporary directory \
                          under {}. To use another disk, run `etcd-lifeboat offsite fetch \
@@ -299,8 +262,9 @@ impl<'n> OffsiteBackupUrl<'n> {
                     ),
                     _ => error,
                 })?;
-                let url = self.exact_url(&path);
-                (path, url)
+                // The URL as given could select a different backup on another node or a minute later.
+                let url = format!("{}#{}", self.store, downloaded.fragment);
+                (downloaded.path, Some(url))
             }
         };
         Ok(ResolvedSource {
@@ -326,7 +290,7 @@ impl<'n> OffsiteBackupUrl<'n> {
                 ),
                 other => return Err(other.into()),
             },
-            Ok(path) => path,
+            Ok(downloaded) => downloaded.path,
         };
         let path = path.into_os_string().into_string();
         path.map_err(|path| {
@@ -337,16 +301,6 @@ impl<'n> OffsiteBackupUrl<'n> {
         })
     }
 
-    /// Returns the exact URL of a downloaded backup. The URL as given could select a different
-    /// backup on another node or a minute later.
-    fn exact_url(&self, downloaded: &Path) -> Option<String> {
-        let record = restore::RestoreSource::open(downloaded).ok()?.record?;
-        let (name, revision) = (downloaded.file_name()?.display(), record.snapshot.revision);
-        // Spell the node name as the store does.
-        let UploadLineage { node, .. } = UploadLineage::new(0, &record.node, UploadLineageId(0));
-        Some(format!("{}#{node}/{name}-r{revision}", self.store))
-    }
-
     /// Downloads the snapshot if the URL refers to one from another tool, such as k3s.
     fn download_foreign_snapshot(&self, to: &Path) -> anyhow::Result<Option<PathBuf>> {
         let bar = TerminalProgress::new();
@@ -355,7 +309,7 @@ impl<'n> OffsiteBackupUrl<'n> {
         Ok(fetched?)
     }
 
-    fn download_to(&self, key: Option<&Path>, to: &Path) -> anyhow::Result<PathBuf> {
+    fn download_to(&self, key: Option<&Path>, to: &Path) -> anyhow::Result<DownloadedBackup> {
         let identities = key.map(AgeIdentities::read).transpose()?;
         let store = self.store.open(&StoreSettings::default())?;
         let (not_after, not_above) = match self.target {
@@ -365,24 +319,28 @@ impl<'n> OffsiteBackupUrl<'n> {
             }
             _ => (None, None),
         };
-        let request = BackupSelectionCriteria {
+        let node = self.node.map(UploadLineage::stored_node_name);
+        let request = BackupRequest {
             name: self.backup,
-            node: self.node,
+            filter: OffsiteFilter {
+                node: node.as_deref(),
+                cluster: None,
+                lineage: self.lineage,
+            },
             not_after,
             not_above,
-            ..BackupSelectionCriteria::default()
         };
         let options = DownloadOptions {
             identities: identities.as_ref(),
             signer: None,
             to,
         };
-        let (path, report) = download(&request, &*store, &options)?;
+        let downloaded = download(self.text, &request, &*store, &options)?;
         anyhow::ensure!(
-            report.ok,
+            downloaded.report.ok,
             "the off-site backup is corrupt; run `{}` to find another one",
             text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.store)
         );
-        Ok(path)
+        Ok(downloaded)
     }
 }

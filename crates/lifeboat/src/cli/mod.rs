@@ -5,6 +5,8 @@ pub(crate) mod color;
 pub(crate) mod exit_code;
 pub(crate) mod flags;
 pub(crate) mod help;
+#[cfg(feature = "offsite")]
+pub(crate) mod offsite_download;
 pub(crate) mod output;
 pub(crate) mod process_setup;
 pub(crate) mod progress_bar;

@@ -98,7 +98,7 @@ pub(crate) fn table<'h>(
     }
     let mut text: String = table
         .lines()
-        .map(|line| format!("{}\n", line.trim()))
+        .map(|line| format!("{}\n", line.strip_prefix(' ').unwrap_or(&line).trim_end()))
         .collect();
     if !text.ends_with('\n') {
         text.push('\n');

@@ -43,7 +43,7 @@ impl Confirmation {
 pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyhow::Result<&'o str> {
     let (first, others) = options.split_first().context("nothing to choose from")?;
     let text = |(name, text): &(&str, String)| output::one_line(&format!("{name}: {text}"));
-    if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
+    if !is_interactive() {
         let others: Vec<_> = others.iter().map(text).collect();
         let other = if others.len() > 1 {
             "a different backup"
@@ -57,10 +57,23 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
         ));
         return Ok(first.0);
     }
+    let texts: Vec<_> = options.iter().map(text).collect();
+    Ok(options
+        .get(choose_by_number(question, &texts)?)
+        .unwrap_or(first)
+        .0)
+}
+
+pub(crate) fn is_interactive() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Prompts until the user chooses an option, and returns its index.
+pub(crate) fn choose_by_number(question: &str, options: &[String]) -> anyhow::Result<usize> {
     loop {
         eprintln!("\n{question}");
         for (number, option) in (1..).zip(options) {
-            eprintln!("  {number}  {}", text(option));
+            eprintln!("  {number}  {option}");
         }
         eprint!("Enter a number: ");
         let line = read_answer()?;
@@ -68,8 +81,8 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
             bail!("aborted: nothing was selected; no changes were made");
         }
         let number = line.trim().parse::<usize>().ok();
-        if let Some((name, _)) = number.and_then(|number| options.get(number.checked_sub(1)?)) {
-            return Ok(name);
+        if let Some(number) = number.filter(|number| (1..=options.len()).contains(number)) {
+            return Ok(number - 1);
         }
     }
 }

@@ -2,18 +2,18 @@
 //! they were taken, correcting names that a wrong clock produced.
 
 use crate::catalog::filter::OffsiteFilter;
-use crate::format::{OffsiteObjectKey, OffsiteObjectKind, SidecarObjectKind, UploadLineage};
-use crate::store::{Store, StoreError};
+use crate::format::{OffsiteObjectKey, OffsiteObjectKind, SidecarObjectKind};
+use crate::store::{Store, StoreError, StoredObject};
 use jiff::{SignedDuration, Timestamp};
-use repository::directory::format_backup_name;
-use std::collections::{BTreeMap, BTreeSet};
+use repository::directory::parse_backup_time;
+use std::collections::BTreeSet;
 
 /// Far larger than the manifest of the largest possible etcd database.
 pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 /// How far ahead a node's clock may be.
 const MAX_CLOCK_LEAD: SignedDuration = SignedDuration::from_hours(24);
 /// An active node uploads at least once in this period.
-const MAX_UPLOAD_GAP: SignedDuration = SignedDuration::from_hours(32 * 24);
+pub(crate) const MAX_UPLOAD_GAP: SignedDuration = SignedDuration::from_hours(32 * 24);
 const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// An off-site backup, as described by a listing.
@@ -22,20 +22,64 @@ pub struct OffsiteBackup {
     pub key: OffsiteObjectKey,
     pub backup: String,
     pub revision: i64,
-    /// The creation time, formatted as a backup name.
-    pub created: String,
+    /// The highest revision known to be reached. Compaction can lower `revision`.
+    pub reached: i64,
+    /// The time in the backup's name.
+    pub named_at: Timestamp,
+    /// The creation time, corrected for a wrong clock.
+    pub created: Timestamp,
     /// The upload time, if the backup's name is in the future.
     pub arrived_at: Option<Timestamp>,
     /// The size of the manifest.
     pub bytes: u64,
     /// Whether the manifest has a corruption marker.
     pub is_marked: bool,
-    /// The etcd member ID, if it was looked up.
-    pub member: Option<String>,
-    /// The fingerprint of the Kubernetes cluster, if it was looked up and is known.
-    pub cluster: Option<String>,
 }
 
+impl OffsiteBackup {
+    /// Returns `None` unless `key` is that of a manifest.
+    pub fn new(key: OffsiteObjectKey, bytes: u64, written_at: Option<Timestamp>) -> Option<Self> {
+        let OffsiteObjectKind::Manifest { backup, revision } = key.kind.clone() else {
+            return None;
+        };
+        let named_at = parse_backup_time(&backup).unwrap_or_default();
+        // After a node's clock was ahead, its names stay ahead even when the clock is corrected.
+        let arrived_at = written_at.filter(|at| named_at.duration_since(*at) > MAX_CLOCK_LEAD);
+        Some(OffsiteBackup {
+            key,
+            backup,
+            revision,
+            reached: revision,
+            named_at,
+            created: arrived_at.unwrap_or(named_at),
+            arrived_at,
+            bytes,
+            is_marked: false,
+        })
+    }
+
+    pub fn node(&self) -> &str {
+        &self.key.lineage.node
+    }
+
+    /// Returns a name that no other backup at the destination has.
+    pub fn exact_name(&self) -> String {
+        format!("{}-r{}@{}", self.backup, self.revision, self.key.lineage.id)
+    }
+
+    /// Accepts the name with or without its `-rREVISION` suffix.
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        let rest = name.strip_prefix(&self.backup);
+        rest.is_some_and(|rest| rest.is_empty() || rest == format!("-r{}", self.revision))
+    }
+
+    /// Returns whether two uploads of one cluster history are of the same backup.
+    pub fn is_same_backup(&self, other: &Self) -> bool {
+        self.key.kind == other.key.kind && self.node() == other.node()
+    }
+}
+
+#[derive(Default)]
 pub struct OffsiteListing {
     /// Newest first.
     pub copies: Vec<OffsiteBackup>,
@@ -56,93 +100,56 @@ pub fn list_backups_and_missing(
     store: &dyn Store,
     whose: &OffsiteFilter<'_>,
 ) -> Result<OffsiteListing, StoreError> {
-    let mut found = Vec::new();
-    let mut missing = BTreeSet::new();
-    let mut marked = BTreeSet::new();
+    let mut objects = Vec::new();
     for dir in whose.manifest_dirs(store)? {
-        for object in store.list(&dir)? {
-            marked.extend(SidecarObjectKind::Corrupt.parse_subject(&object.name));
-            missing.extend(SidecarObjectKind::References.parse_subject(&object.name));
-            if let Ok(key) = object.name.parse::<OffsiteObjectKey>() {
-                found.push((key, object));
-            }
-        }
+        objects.extend(store.list(&dir)?);
     }
-    let written = found.iter().map(|(key, object)| (key, object.written_at));
-    let created = estimate_creation_times(written, Timestamp::now());
-    let copies = found.iter().filter_map(|(key, object)| {
-        let OffsiteObjectKind::Manifest { backup, revision } = key.kind.clone() else {
-            return None;
+    Ok(OffsiteListing::new(&objects, Timestamp::now()))
+}
+
+impl OffsiteListing {
+    pub(crate) fn new(objects: &[StoredObject], now: Timestamp) -> Self {
+        let subjects = |kind: SidecarObjectKind| -> BTreeSet<_> {
+            objects
+                .iter()
+                .filter_map(|object| kind.parse_subject(&object.name))
+                .collect()
         };
-        let created = created.get(key)?.clone();
-        Some(OffsiteBackup {
-            arrived_at: upload_time_if_name_is_ahead(&backup, object.written_at)
-                .filter(|at| format_backup_name(*at) == created),
-            created,
-            bytes: object.bytes,
-            member: None,
-            cluster: None,
-            is_marked: marked.contains(key),
-            key: key.clone(),
-            backup,
-            revision,
-        })
-    });
-    let mut copies: Vec<_> = copies.collect();
-    copies.sort_by(|a, b| (&b.created, &b.backup, &b.key).cmp(&(&a.created, &a.backup, &a.key)));
-    for copy in &copies {
-        missing.remove(&copy.key);
+        let marked = subjects(SidecarObjectKind::Corrupt);
+        let mut missing = subjects(SidecarObjectKind::References);
+        let copies = objects.iter().filter_map(|object| {
+            OffsiteBackup::new(object.name.parse().ok()?, object.bytes, object.written_at)
+        });
+        let mut copies: Vec<_> = copies.collect();
+        correct_creation_times(&mut copies, now);
+        copies.sort_by(|a, b| (b.created, &b.backup, &b.key).cmp(&(a.created, &a.backup, &a.key)));
+        for copy in &mut copies {
+            copy.is_marked = marked.contains(&copy.key);
+            missing.remove(&copy.key);
+        }
+        OffsiteListing { copies, missing }
     }
-    Ok(OffsiteListing { copies, missing })
 }
 
-/// Returns the upload time if the backup's name is in the future. After a node's clock was ahead,
-/// its names stay ahead even when the clock is corrected.
-fn upload_time_if_name_is_ahead(backup: &str, written_at: Option<Timestamp>) -> Option<Timestamp> {
-    let is_ahead = |at: &Timestamp| {
-        let latest = at.checked_add(MAX_CLOCK_LEAD).unwrap_or(Timestamp::MAX);
-        *backup > *format_backup_name(latest)
-    };
-    written_at.filter(is_ahead)
-}
-
-/// Returns the creation time of each backup, formatted as a backup name. Takes the manifest keys
-/// with their upload times.
-///
 /// A directory on the node shares its wrong clock. But a node's backup names always increase, so no
 /// backup was taken after one with a later name, or in the future.
-pub(crate) fn estimate_creation_times<'k>(
-    manifests: impl IntoIterator<Item = (&'k OffsiteObjectKey, Option<Timestamp>)>,
-    now: Timestamp,
-) -> BTreeMap<&'k OffsiteObjectKey, String> {
-    let mut lineages: BTreeMap<&UploadLineage, Vec<(&String, &OffsiteObjectKey, String)>> =
-        BTreeMap::new();
-    for (key, written_at) in manifests {
-        if let OffsiteObjectKind::Manifest { backup, .. } = &key.kind {
-            let created = upload_time_if_name_is_ahead(backup, written_at)
-                .map_or_else(|| backup.clone(), format_backup_name);
-            let of_lineage = lineages.entry(&key.lineage).or_default();
-            of_lineage.push((backup, key, created));
-        }
-    }
-    let now = format_backup_name(now.checked_add(MAX_CLOCK_LEAD).unwrap_or(Timestamp::MAX));
-    let mut all = BTreeMap::new();
-    for mut of_lineage in lineages.into_values() {
-        of_lineage.sort_unstable();
-        let mut next: Option<&String> = None;
-        for (_, _, created) in of_lineage.iter_mut().rev() {
-            if let Some(next) = next.filter(|next| *created > now && **next < *created) {
-                created.clone_from(next);
+pub fn correct_creation_times(backups: &mut [OffsiteBackup], now: Timestamp) {
+    backups.sort_by(|a, b| (&a.key.lineage, a.named_at).cmp(&(&b.key.lineage, b.named_at)));
+    for lineage in backups.chunk_by_mut(|a, b| a.key.lineage == b.key.lineage) {
+        let mut next = Timestamp::MAX;
+        for backup in lineage.iter_mut().rev() {
+            if backup.created.duration_since(now) > MAX_CLOCK_LEAD {
+                backup.created = backup.created.min(next);
             }
-            next = Some(created);
+            next = backup.created;
         }
-        let mut latest = String::new();
-        for (_, key, created) in of_lineage {
-            latest = latest.max(created);
-            all.insert(key, latest.clone());
+        let mut latest = Timestamp::MIN;
+        for backup in lineage {
+            latest = latest.max(backup.created);
+            backup.created = latest;
+            backup.arrived_at = backup.arrived_at.filter(|at| *at == latest);
         }
     }
-    all
 }
 
 /// Returns the latest trustworthy modification time. A clock jump is trusted after a week.
@@ -174,10 +181,12 @@ mod tests {
             );
             OffsiteObjectKey::parse_relative(&name).unwrap()
         };
-        let keys: Vec<_> = copies.iter().map(key).collect();
-        let times = copies.iter().map(|(_, at)| at.parse().ok());
-        let created = estimate_creation_times(keys.iter().zip(times), now.parse().unwrap());
-        keys.iter().map(|key| created[key].clone()).collect()
+        let backup = |copy: &(&str, &str)| OffsiteBackup::new(key(copy), 1, copy.1.parse().ok());
+        let mut all: Vec<_> = copies.iter().filter_map(backup).collect();
+        correct_creation_times(&mut all, now.parse().unwrap());
+        all.iter()
+            .map(|own| repository::directory::format_backup_name(own.created))
+            .collect()
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Filters off-site backups by node and cluster, without listing a whole destination, which may
 //! hold the backups of a thousand nodes.
 
-use crate::format::{ROOT, RetentionClass, UploadLineage};
+use crate::format::{ROOT, RetentionClass, UploadLineage, UploadLineageId};
 use crate::store::{Store, StoreError};
 use std::collections::BTreeSet;
 
@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 pub struct OffsiteFilter<'w> {
     pub node: Option<&'w str>,
     pub cluster: Option<u64>,
+    /// Selects a whole node history, so only the catalog can apply it.
+    pub lineage: Option<UploadLineageId>,
 }
 
 impl OffsiteFilter<'_> {
@@ -101,7 +103,11 @@ mod tests {
             store.put(&name, "x".into()).unwrap();
         }
         let dirs = |node, cluster| {
-            let whose = OffsiteFilter { node, cluster };
+            let whose = OffsiteFilter {
+                node,
+                cluster,
+                lineage: None,
+            };
             whose.manifest_dirs(&*store).unwrap()
         };
         assert_eq!(dirs(Some("a-1"), None).len(), 2);

@@ -31,15 +31,14 @@ pub enum Restorability {
     Unknown,
 }
 
-/// Returns the condition of each backup, in order. Also fills in `member` and `cluster` where the
-/// store records them.
+/// Returns the condition of each backup, in order.
 pub fn check_restorability(
     store: &dyn Store,
-    copies: &mut [OffsiteBackup],
+    copies: &[OffsiteBackup],
 ) -> Result<Vec<Restorability>, StoreError> {
     let mut lineages: BTreeMap<(&UploadLineage, Option<Timestamp>), Vec<&OffsiteBackup>> =
         BTreeMap::new();
-    for copy in copies.iter() {
+    for copy in copies {
         // The final backup of a previous cluster is uploaded without state, so its pack references
         // cover only itself.
         let alone = copy.key.is_final_backup().then_some(copy.key.expires);
@@ -51,15 +50,11 @@ pub fn check_restorability(
     if lineages.len() > MAX_LINEAGES {
         return Ok(vec![Restorability::Unknown; copies.len()]);
     }
-    let (mut known, mut origins) = (BTreeMap::new(), BTreeMap::new());
+    let mut known = BTreeMap::new();
     for ((lineage, _), copies) in lineages {
         let Some(needs) = load_lineage_references(store, &copies) else {
             continue;
         };
-        origins.insert(
-            lineage.clone(),
-            (needs.member.clone(), needs.cluster.clone()),
-        );
         let first = copies.iter().map(|copy| copy.key.expires).min();
         let stored = PackListing::load(store, lineage, first.unwrap_or_default())?;
         let readable = recheck_lost_packs(store, &needs, &stored);
@@ -104,12 +99,6 @@ pub fn check_restorability(
     let found = all
         .map(|copy| of(copy).unwrap_or(Restorability::Unknown))
         .collect();
-    for copy in copies {
-        if let Some((member, cluster)) = origins.get(&copy.key.lineage) {
-            copy.member.clone_from(member);
-            copy.cluster.clone_from(cluster);
-        }
-    }
     Ok(found)
 }
 

@@ -1,21 +1,31 @@
-//! Groups off-site backups by cluster backup, with their restorability and previous cluster.
+//! Describes the catalog for `offsite list`: its histories, and its backups with their condition.
 
 use crate::catalog::backups::OffsiteBackup;
-use crate::catalog::cluster_backups::{final_backup_of_incarnation, group_by_cluster_backup};
+use crate::catalog::cluster_history::{Catalog, ClusterHistory, group_into_rows};
+use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::restorability::{MAX_LINEAGES, Restorability, check_restorability};
-use crate::format::{OffsiteObjectKey, last_backups_of_lost_clusters};
+use crate::format::OffsiteObjectKey;
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
 use policy::metadata::BackupMetadata;
-use repository::directory::parse_backup_time;
 use serde::Serialize;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Off-site backups whose restorability has been checked.
-pub struct RestorabilityReport {
-    copies: Vec<OffsiteBackup>,
-    conditions: BTreeMap<OffsiteObjectKey, Restorability>,
+pub struct RestorabilityReport<'c> {
+    /// Newest first.
+    pub backups: Vec<ClusterBackup>,
+    /// By cluster, and oldest first within each.
+    pub histories: Vec<ListedHistory<'c>>,
     pub unchecked: Option<UnknownRestorabilityReason>,
+}
+
+pub struct ListedHistory<'c> {
+    pub history: &'c ClusterHistory,
+    /// The last backup of each matching node history.
+    pub nodes: Vec<&'c OffsiteBackup>,
+    /// The times of the first and last backups that are not known to be lost.
+    pub recovery_window: Option<(Timestamp, Timestamp)>,
 }
 
 /// The reason why the restorability of some backups is unknown.
@@ -27,10 +37,17 @@ pub enum UnknownRestorabilityReason {
     Unknown,
 }
 
-impl RestorabilityReport {
-    /// Checks whether each of `copies` is restorable.
-    pub fn new(store: &dyn Store, mut copies: Vec<OffsiteBackup>) -> Result<Self, StoreError> {
-        let found = check_restorability(store, &mut copies)?;
+impl<'c> RestorabilityReport<'c> {
+    /// Checks the matching backups. `load_metadata` provides the creation times of previous clusters.
+    pub fn new(
+        store: &dyn Store,
+        catalog: &'c Catalog,
+        filter: &OffsiteFilter<'_>,
+        load_metadata: impl Fn(&OffsiteObjectKey) -> Option<BackupMetadata>,
+    ) -> Result<Self, StoreError> {
+        let entries = catalog.entries(filter);
+        let copies: Vec<_> = entries.iter().map(|entry| entry.backup.clone()).collect();
+        let found = check_restorability(store, &copies)?;
         let lineages: BTreeSet<_> = copies.iter().map(|copy| &copy.key.lineage).collect();
         let unchecked = if lineages.len() > MAX_LINEAGES {
             Some(UnknownRestorabilityReason::TooMany)
@@ -39,35 +56,51 @@ impl RestorabilityReport {
                 .contains(&Restorability::Unknown)
                 .then_some(UnknownRestorabilityReason::Unknown)
         };
-        let keys = copies.iter().map(|copy| copy.key.clone());
-        let conditions: BTreeMap<_, _> = keys.zip(found).collect();
-        drop_reuploaded(&mut copies, &conditions);
+        let conditions: BTreeMap<_, _> = copies.iter().map(|copy| &copy.key).zip(found).collect();
+        let is_lost = |copy: &&OffsiteBackup| {
+            matches!(conditions.get(&copy.key), Some(Restorability::Lost(_)))
+        };
+        let (mut backups, mut histories) = (Vec::new(), Vec::new());
+        for entries in entries.chunk_by(|a, b| a.history.id == b.history.id) {
+            let Some(history) = entries.first().map(|entry| entry.history) else {
+                continue;
+            };
+            let all = entries.iter().map(|entry| entry.backup);
+            let (mut lost, intact): (Vec<_>, Vec<_>) = all.partition(is_lost);
+            lost.retain(|lost| !intact.iter().any(|copy| copy.is_same_backup(lost)));
+            let times = intact.iter().map(|copy| copy.created);
+            let nodes = entries.chunk_by(|a, b| a.node.id == b.node.id);
+            let mut nodes: Vec<_> = nodes.filter_map(|own| Some(own.first()?.backup)).collect();
+            nodes.sort_by_key(|last| (last.node(), last.created));
+            let last = nodes.iter().max_by_key(|last| last.created);
+            let previous = last
+                .filter(|_| history.is_previous())
+                .map(|last| PreviousCluster {
+                    created_at: load_metadata(&last.key)
+                        .and_then(|record| record.cluster?.created_at),
+                    ended_at: last.created,
+                });
+            histories.push(ListedHistory {
+                history,
+                nodes,
+                recovery_window: times.clone().min().zip(times.max()),
+            });
+            for row in group_into_rows([intact, lost].concat()) {
+                backups.extend(ClusterBackup::new(
+                    &row,
+                    history,
+                    previous.as_ref(),
+                    &conditions,
+                ));
+            }
+        }
+        backups.sort_by_key(|row| Reverse((row.created, row.life)));
+        histories.sort_by_key(|own| catalog.current(own.history).number);
         Ok(RestorabilityReport {
-            copies,
-            conditions,
+            backups,
+            histories,
             unchecked,
         })
-    }
-
-    /// Groups the backups, newest first. `load_metadata` provides the creation times of
-    /// previous clusters.
-    pub fn into_backups(
-        self,
-        load_metadata: impl Fn(&OffsiteObjectKey) -> Option<BackupMetadata>,
-    ) -> Vec<ClusterBackup> {
-        let RestorabilityReport {
-            copies, conditions, ..
-        } = self;
-        let lost = last_backups_of_lost_clusters(copies.iter().map(|copy| &copy.key));
-        let is_last = |copy: &&OffsiteBackup| {
-            copy.key.is_final_backup() || lost.get(&copy.key.lineage) == Some(&&copy.key)
-        };
-        let last: Vec<_> = copies.iter().filter(is_last).cloned().collect();
-        let former = previous_clusters(&last, load_metadata);
-        group_by_cluster_backup(copies)
-            .into_iter()
-            .filter_map(|backup| ClusterBackup::new(backup, &former, &conditions))
-            .collect()
     }
 }
 
@@ -78,6 +111,10 @@ pub struct ClusterBackup {
     /// member was lagging.
     pub name: String,
     pub cluster: String,
+    /// The number of the cluster history within this listing.
+    pub life: usize,
+    #[serde(skip)]
+    created: Timestamp,
     pub revision: i64,
     /// One backup per node, newest first.
     pub copies: Vec<ListedNodeBackup>,
@@ -87,6 +124,7 @@ pub struct ClusterBackup {
 pub struct ListedNodeBackup {
     pub name: String,
     pub node: String,
+    pub lineage: String,
     /// The upload time, if a wrong clock gave the backup a name in the future.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arrived_at: Option<Timestamp>,
@@ -117,41 +155,22 @@ pub struct PreviousCluster {
     pub ended_at: Timestamp,
 }
 
-/// Describes the previous clusters, each paired with its last off-site backup.
-fn previous_clusters(
-    last: &[OffsiteBackup],
-    load_metadata: impl Fn(&OffsiteObjectKey) -> Option<BackupMetadata>,
-) -> Vec<(&OffsiteBackup, PreviousCluster)> {
-    let described = last.iter().filter_map(|copy| {
-        let record = load_metadata(&copy.key);
-        let former = PreviousCluster {
-            created_at: record.and_then(|record| record.cluster?.created_at),
-            ended_at: parse_backup_time(&copy.backup)?,
-        };
-        Some((copy, former))
-    });
-    described.collect()
-}
-
 impl ClusterBackup {
     fn new(
-        backup: Vec<OffsiteBackup>,
-        former: &[(&OffsiteBackup, PreviousCluster)],
-        conditions: &BTreeMap<OffsiteObjectKey, Restorability>,
+        backup: &[&OffsiteBackup],
+        history: &ClusterHistory,
+        previous: Option<&PreviousCluster>,
+        conditions: &BTreeMap<&OffsiteObjectKey, Restorability>,
     ) -> Option<Self> {
-        let last: Vec<_> = former.iter().map(|(copy, _)| *copy).collect();
-        let former_of = |copy: &OffsiteBackup| {
-            let end = final_backup_of_incarnation(copy, &last)?;
-            let (_, former) = former.iter().find(|(copy, _)| *copy == end)?;
-            Some(former.clone())
-        };
         let newest = backup.iter().rev().max_by_key(|copy| copy.revision)?;
         Some(ClusterBackup {
             name: newest.backup.clone(),
             cluster: format!("{:x}", newest.key.lineage.cluster),
             revision: newest.revision,
+            life: history.number,
+            created: backup.first()?.created,
             copies: backup
-                .into_iter()
+                .iter()
                 .map(|copy| {
                     let condition = conditions.get(&copy.key).copied();
                     let (whole, problem, read_at) = match condition {
@@ -164,10 +183,11 @@ impl ClusterBackup {
                         Some(Restorability::Unknown) | None => (None, None, None),
                     };
                     ListedNodeBackup {
-                        former_cluster: former_of(&copy),
+                        former_cluster: previous.cloned(),
                         arrived_at: copy.arrived_at,
-                        name: copy.backup,
-                        node: copy.key.lineage.node,
+                        name: copy.backup.clone(),
+                        node: copy.node().into(),
+                        lineage: copy.key.lineage.id.to_string(),
                         revision: copy.revision,
                         expires: copy.key.expires,
                         encrypted: copy.key.encrypted,
@@ -179,23 +199,4 @@ impl ClusterBackup {
                 .collect(),
         })
     }
-}
-
-/// Drops lost backups that were uploaded again, so that each is listed once.
-fn drop_reuploaded(
-    copies: &mut Vec<OffsiteBackup>,
-    conditions: &BTreeMap<OffsiteObjectKey, Restorability>,
-) {
-    let id = |copy: &OffsiteBackup| {
-        let lineage = &copy.key.lineage;
-        let name = (copy.backup.clone(), copy.revision);
-        (lineage.cluster, lineage.node.clone(), name)
-    };
-    let condition = |copy: &OffsiteBackup| conditions.get(&copy.key);
-    let is_whole =
-        |copy: &&OffsiteBackup| matches!(condition(copy), Some(Restorability::Whole { .. }));
-    let whole: BTreeSet<_> = copies.iter().filter(is_whole).map(id).collect();
-    copies.retain(|copy| {
-        !matches!(condition(copy), Some(Restorability::Lost(_))) || !whole.contains(&id(copy))
-    });
 }

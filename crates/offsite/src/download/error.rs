@@ -34,10 +34,11 @@ pub enum FetchError {
         expected: String,
     },
     #[error(
-        "found backups from two independent etcd servers, on nodes {one} and {other}. Select one \
-         with --node, or append the node name to the URL, for example s3://BUCKET/PREFIX#{one}"
+        "cannot determine the latest backup: {name}.needs does not match the signed manifest, so \
+         it was modified after the upload. Select a backup by name, and check who has write access \
+         to the destination"
     )]
-    MultipleServers { one: String, other: String },
+    Label { name: String },
     #[error("{name} is not restorable: {pack} {loss}; use another backup")]
     Lost {
         name: String,

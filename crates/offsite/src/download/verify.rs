@@ -1,20 +1,14 @@
 //! Verifies an off-site backup against its manifest without writing to disk.
 
-use crate::catalog::backups::{OffsiteBackup, list_backups};
-use crate::catalog::filter::OffsiteFilter;
+use crate::catalog::backups::OffsiteBackup;
 use crate::download::backup::load_manifest_and_unmark;
 use crate::download::error::{FetchError, check_hash};
 use crate::download::packs::read_packs;
 use crate::encryption::AgeIdentities;
-use crate::format::{
-    ManifestError, ManifestFile, UNIT_BYTES, from_hex, last_backups_of_lost_clusters,
-    without_trailer,
-};
-use crate::store::{Store, StoreError};
+use crate::format::{ManifestError, ManifestFile, UNIT_BYTES, from_hex, without_trailer};
+use crate::store::Store;
 use crate::upload_state::{UNUSED, UnitHash, UnitHashKey};
 use disk::progress::ProgressMonitor;
-use jiff::Timestamp;
-use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 /// Far larger than any etcd database.
@@ -103,31 +97,4 @@ impl UnitHashes {
         }
         hasher.finalize().to_hex().to_string()
     }
-}
-
-/// Returns each node's newest backup or, with `all`, also the other unexpired ones. The count is
-/// that of the backups skipped because they have expired.
-pub fn backups_to_verify(
-    store: &dyn Store,
-    filter: &OffsiteFilter<'_>,
-    all: bool,
-) -> Result<(Vec<OffsiteBackup>, u32), StoreError> {
-    let mut nodes = BTreeSet::new();
-    let mut expired = 0;
-    let copies = list_backups(store, filter)?;
-    let now = store
-        .clock()
-        .map_or_else(Timestamp::now, |(store_time, _)| store_time);
-    let lost = last_backups_of_lost_clusters(copies.iter().map(|copy| &copy.key));
-    let lost: Vec<_> = lost.into_values().cloned().collect();
-    let should_verify = |copy: &OffsiteBackup| {
-        let lineage = &copy.key.lineage;
-        // The newest of each node comes first, and stays also after its time.
-        let is_newest = nodes.insert((lineage.cluster, lineage.node.clone()));
-        let is_expired = copy.key.expires < now && !lost.contains(&copy.key);
-        expired += u32::from(all && is_expired && !is_newest);
-        is_newest || all && !is_expired
-    };
-    let copies: Vec<_> = copies.into_iter().filter(should_verify).collect();
-    Ok((copies, expired))
 }

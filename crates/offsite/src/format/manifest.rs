@@ -1,6 +1,7 @@
 //! Encodes the signed manifest, which maps the files of a backup to units in packs.
 
 use super::extents::{self, PackExtent, UNIT_BYTES};
+use crate::format::lineage_label::LineageLabel;
 use crate::format::object_key::{OffsiteObjectKey, OffsiteObjectKind};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,9 @@ pub struct ManifestHeader {
     /// The node's logbook. It is not in `files`, because older readers would reject the backup.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub logbook: String,
+    /// Older versions omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<LineageLabel>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,6 +216,7 @@ mod tests {
                 hash: "cd".repeat(32),
             }],
             logbook: String::new(),
+            label: None,
         }
     }
 

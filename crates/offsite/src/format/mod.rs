@@ -4,26 +4,28 @@
 //! to its units. An object's name ([`OffsiteObjectKey`]) holds its lineage and expiry time.
 
 mod extents;
+mod lineage_label;
 mod manifest;
 mod object_key;
 mod pack_references;
-mod prune_rules;
 mod retention;
+mod short_hash;
 
 pub(crate) use extents::without_trailer;
 pub use extents::{ExtentMapBuilder, PackExtent, UNIT_BYTES};
+pub use lineage_label::{LabeledUpload, LineageLabel, QuorumPoint};
 pub use manifest::{Manifest, ManifestError, ManifestFile, ManifestHeader, ManifestPack, from_hex};
 pub use object_key::{
     OffsiteObjectKey, OffsiteObjectKind, ROOT, UploadLineage, UploadLineageId, format_key_time,
     parse_key_time,
 };
-pub(crate) use pack_references::sha256_hex;
 pub use pack_references::{
     BackupPackRanges, ObjectChecksum, ObjectLossKind, PackReferences, ReferencedPack,
-    SidecarObjectKind, short_sha256, to_ranges, truncate_sha256,
+    SidecarObjectKind, to_ranges,
 };
-pub use prune_rules::{RequiredPacks, last_backups_of_lost_clusters, prunable_objects};
 pub use retention::{
     FilledRetentionPeriods, OffsiteRetention, ParseOffsiteRetentionError, RetentionClass,
     UploadExpiryTimes,
 };
+pub(crate) use short_hash::sha256_hex;
+pub use short_hash::{short_sha256, truncate_sha256};

@@ -6,6 +6,7 @@
 use crate::format::retention::RetentionClass;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
 
@@ -45,21 +46,26 @@ pub struct UploadLineage {
 impl UploadLineage {
     #[must_use]
     pub fn new(cluster: u64, node: &str, id: UploadLineageId) -> Self {
-        let is_plain = |char: &char| char.is_ascii_alphanumeric() || ".-_".contains(*char);
+        UploadLineage {
+            cluster,
+            node: Self::stored_node_name(node),
+            id,
+        }
+    }
+
+    /// Returns a node's name as object names spell it.
+    pub fn stored_node_name(node: &str) -> String {
+        let is_plain = |char: char| char.is_ascii_alphanumeric() || ".-_".contains(char);
         let plain = node
             .chars()
             .take(253)
-            .map(|char| if is_plain(&char) { char } else { '_' });
+            .map(|char| if is_plain(char) { char } else { '_' });
         let node: String = plain.collect();
-        UploadLineage {
-            cluster,
-            // A path segment must not be empty, `.` or `..`.
-            node: if node.chars().all(|char| char == '.') {
-                "_".into()
-            } else {
-                node
-            },
-            id,
+        // A path segment must not be empty, `.` or `..`.
+        if node.chars().all(|char| char == '.') {
+            "_".into()
+        } else {
+            node
         }
     }
 
@@ -109,11 +115,11 @@ impl OffsiteObjectKey {
         id.0 >> 32 == u64::from(final_backup_tag(*cluster, node, backup))
     }
 
-    /// Returns the name of a manifest's backup, or `None` for a pack.
-    pub(crate) fn into_backup_name(self) -> Option<String> {
-        match self.kind {
-            OffsiteObjectKind::Manifest { backup, .. } => Some(backup),
-            OffsiteObjectKind::Pack { .. } => None,
+    /// Returns the name of a manifest's backup, or an empty string for a pack.
+    pub fn backup_name(&self) -> &str {
+        match &self.kind {
+            OffsiteObjectKind::Manifest { backup, .. } => backup,
+            OffsiteObjectKind::Pack { .. } => "",
         }
     }
 
@@ -211,6 +217,39 @@ impl FromStr for OffsiteObjectKey {
             .strip_prefix(ROOT)
             .and_then(|rest| rest.strip_prefix('/'));
         short.and_then(OffsiteObjectKey::parse_relative).ok_or(())
+    }
+}
+
+impl Serialize for OffsiteObjectKey {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.relative_name())
+    }
+}
+
+impl<'de> Deserialize<'de> for OffsiteObjectKey {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let key = OffsiteObjectKey::parse_relative(&String::deserialize(deserializer)?);
+        key.ok_or_else(|| serde::de::Error::custom("invalid object name"))
+    }
+}
+
+impl fmt::Display for UploadLineageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("invalid lineage ID: expected 16 hexadecimal digits, as shown by `offsite list`")]
+pub struct ParseLineageIdError;
+
+impl FromStr for UploadLineageId {
+    type Err = ParseLineageIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseLineageIdError> {
+        parse_hex_id(text)
+            .map(UploadLineageId)
+            .ok_or(ParseLineageIdError)
     }
 }
 

@@ -1,13 +1,12 @@
 //! Records, unencrypted, which packs the backups of a lineage reference, and which are lost.
 //! Manifests need the private key, but restorability must be checkable without it.
 
+use crate::format::lineage_label::LineageLabel;
 use crate::format::object_key::OffsiteObjectKey;
 use jiff::Timestamp;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-use text::display::hex;
 
 const VERSION: u32 = 1;
 
@@ -62,10 +61,13 @@ pub struct PackReferences {
     /// The ID of the member that was backed up. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
-    /// The [`short_sha256`] of the Kubernetes cluster's UID. etcd's cluster ID is no substitute,
+    /// The `short_sha256` of the Kubernetes cluster's UID. etcd's cluster ID is no substitute,
     /// because it is derived from addresses. Absent without Kubernetes and in older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// Older versions omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<LineageLabel>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +78,7 @@ pub struct ReferencedPack {
     /// When the pack was last uploaded or scrubbed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_at: Option<Timestamp>,
-    /// The [`short_sha256`] of the uploaded object. Older versions omit it.
+    /// The `short_sha256` of the uploaded object. Older versions omit it.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// The problem that the last scrub found.
@@ -96,7 +98,7 @@ pub struct BackupPackRanges {
     /// The size of the manifest. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// The [`short_sha256`] of the manifest.
+    /// The `short_sha256` of the manifest.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// Whether a scrub found the manifest to be corrupt.
@@ -109,27 +111,11 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// The size of an object, and the [`short_sha256`] of its content.
+/// The size of an object, and the `short_sha256` of its content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectChecksum {
     pub bytes: u64,
     pub sha256: String,
-}
-
-pub(crate) fn sha256_hex(object: &[u8]) -> String {
-    hex(digest(&SHA256, object).as_ref())
-}
-
-/// Returns a truncated SHA-256 in hex. It detects corruption, but not forgery.
-#[must_use]
-pub fn short_sha256(object: &[u8]) -> String {
-    truncate_sha256(&sha256_hex(object))
-}
-
-/// Truncates a SHA-256 in hex like [`short_sha256`].
-#[must_use]
-pub fn truncate_sha256(sha256: &str) -> String {
-    sha256.chars().take(16).collect()
 }
 
 impl PackReferences {
@@ -170,6 +156,7 @@ impl PackReferences {
             packs: packs.into_values().collect(),
             member: None,
             cluster: None,
+            label: None,
         }
     }
 

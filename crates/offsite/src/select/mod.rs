@@ -1,8 +1,5 @@
-//! Resolves a name or `latest` to an off-site backup, and downloads it with fallbacks.
+//! Loads the catalog of a destination, and downloads the backup that it selects.
 
-mod incarnation_candidates;
-pub mod latest;
-mod newer_data_check;
+pub mod downloader;
+pub mod load_catalog;
 pub mod notice;
-pub mod resolve_and_download;
-pub mod stale_members;

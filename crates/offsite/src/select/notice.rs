@@ -13,12 +13,15 @@ pub type SelectionNoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
 #[derive(Debug, thiserror::Error)]
 pub enum SelectionNotice<'n> {
     #[error(
-        "{store} contains backups with different cluster IDs because the cluster was restored or \
-         rebuilt. To select a cluster, use `offsite fetch --cluster ID`. Clusters: {clusters}"
+        "warning: backup {} may be from before etcd was reset or restored. Node {} has since \
+         uploaded a backup of a different cluster history (revision {}). To use that backup \
+         instead, select {} without any filters",
+        .chosen.backup, .newer.node(), .newer.reached, .newer.exact_name()
     )]
-    SeveralClusterIds { store: &'n str, clusters: String },
-    #[error("skipped an older off-site backup while resolving `latest`: {0}")]
-    Skipped(&'n FetchError),
+    OtherHistory {
+        chosen: &'n OffsiteBackup,
+        newer: &'n OffsiteBackup,
+    },
     #[error(
         "using backup {} from node {} (revision {}) instead of the one you specified",
         .0.backup, .0.key.lineage.node, .0.revision
@@ -100,7 +103,7 @@ fn quorum_advice(newer: Option<&OffsiteBackup>, store: &str) -> String {
     }
 }
 
-pub(super) fn list_command(store: &str) -> String {
+pub fn list_command(store: &str) -> String {
     ShellCommand::new("etcd-lifeboat offsite list")
         .arg(store)
         .to_string()

@@ -2,9 +2,10 @@
 
 use crate::encryption::{AgeRecipients, ObjectEncoder};
 use crate::format::{
-    ExtentMapBuilder, FilledRetentionPeriods, Manifest, ManifestFile, ManifestHeader, ManifestPack,
-    OffsiteObjectKey, OffsiteObjectKind, OffsiteRetention, SidecarObjectKind, UNIT_BYTES,
-    UploadExpiryTimes, UploadLineageId, sha256_hex, short_sha256, to_ranges, without_trailer,
+    ExtentMapBuilder, FilledRetentionPeriods, LabeledUpload, LineageLabel, Manifest, ManifestFile,
+    ManifestHeader, ManifestPack, OffsiteObjectKey, OffsiteObjectKind, OffsiteRetention,
+    SidecarObjectKind, UNIT_BYTES, UploadExpiryTimes, UploadLineageId, sha256_hex, to_ranges,
+    without_trailer,
 };
 use crate::lifecycle_rules::PrematureExpiryRule;
 use crate::mount_check;
@@ -13,7 +14,7 @@ use crate::signing::ManifestSigner;
 use crate::store::{PutOutcome, Store};
 use crate::upload::health::OffsiteHealth;
 use crate::upload::local_integrity_check::SourceHasher;
-use crate::upload::state_reconciliation::{is_new_incarnation, reconcile_state};
+use crate::upload::state_reconciliation::reconcile_state;
 use crate::upload_error::UploadError;
 use crate::upload_state::{
     LastUpload, ManifestDigest, PendingManifest, UNUSED, UnitEntry, UnitEntryReader,
@@ -158,20 +159,20 @@ impl<'s> UploadSession<'s> {
                 Some(now)
             }
         });
+        let ancestor = earlier.as_ref().and_then(UploadState::ancestor);
         let fresh = || {
             let state = UploadState::new(cluster, &record.node, recipients, final_lineage);
             let mut state = state.map_err(state_error)?;
             state.key_since = key_since;
+            state.labeled = ancestor.clone().filter(|_| final_lineage.is_none());
             Ok(state)
         };
         let reusable = earlier.filter(|state| {
             let is_same_lineage = final_lineage.is_none_or(|lineage| state.lineage().id == lineage);
-            is_same_lineage
-                && state.belongs_to(cluster, &record.node, recipients)
-                && !is_new_incarnation(state, backup)
+            is_same_lineage && state.belongs_to(cluster, &record.node, recipients)
         });
         let mut state = reusable.map_or_else(fresh, Ok)?;
-        let is_last_intact = reconcile_state(&mut state, fresh, store, dir, now, monitor)?;
+        let is_last_intact = reconcile_state(backup, &mut state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
             state_error(io::Error::other(
                 "the stored hash key is invalid. Delete that directory to reset the upload state",
@@ -483,6 +484,8 @@ impl<'s> UploadSession<'s> {
                 units: pack.units,
             })
         });
+        let ancestor = self.state.ancestor();
+        let label = LineageLabel::from_metadata(record).with_ancestry(&key, ancestor.as_ref());
         let record = record.to_json().map_err(io::Error::other);
         let record = record.map_err(UploadError::Seal)?;
         let head = ManifestHeader {
@@ -494,6 +497,7 @@ impl<'s> UploadSession<'s> {
             packs: packs.collect(),
             files: std::mem::take(&mut self.files),
             logbook: self.settings.logbook.clone(),
+            label: Some(label.clone()),
         };
         let manifest = Manifest::encode(head, &self.map, self.settings.signer.key_pair());
         let manifest = manifest.map_err(|error| UploadError::Seal(error.into()))?;
@@ -509,17 +513,27 @@ impl<'s> UploadSession<'s> {
         let pending = PendingManifest {
             copy: copy.clone(),
             marks: self.marks.clone(),
+            labeled: Some(LabeledUpload {
+                manifest: key.clone(),
+                label: label.clone(),
+            }),
             packs: to_ranges(self.used_packs.iter().copied()),
             object: Some(ManifestDigest {
                 bytes: object.len() as u64,
                 sha256: sha256_hex(&object),
             }),
         };
-        self.put_pack_references(&key, &pending)?;
+        self.put_pack_references(&key, &pending, label)?;
         let state_error = UploadError::state(self.dir);
         self.state.writing = Some(pending.clone());
         self.state.write(self.dir).map_err(state_error)?;
-        self.put(&key, object)?;
+        let written = self.put(&key, object);
+        if matches!(written, Err(UploadError::Taken { .. })) {
+            // A clone of this disk wrote the manifest, so the next upload must not adopt it.
+            self.state.writing = None;
+            self.state.write(self.dir).map_err(state_error)?;
+        }
+        written?;
         let (known, expiration) = (self.state.early_rule, self.store.last_expiration());
         let retention = (key.class, self.settings.keep);
         self.state.early_rule =
@@ -542,11 +556,12 @@ impl<'s> UploadSession<'s> {
         &mut self,
         key: &OffsiteObjectKey,
         pending: &PendingManifest,
+        label: LineageLabel,
     ) -> Result<(), UploadError> {
         let mut references = self.state.to_pack_references(pending);
-        references.member = Some(self.backup.record.member.id.clone());
-        let cluster = self.backup.record.cluster.as_ref();
-        references.cluster = cluster.map(|cluster| short_sha256(cluster.uid.as_bytes()));
+        references.member = Some(label.member.clone());
+        references.cluster.clone_from(&label.cluster);
+        references.label = Some(label);
         let references = serde_json::to_vec(&references);
         let references = references.map_err(|error| UploadError::Seal(error.into()))?;
         let packed = encode_object(&references, None).map_err(UploadError::Seal)?;

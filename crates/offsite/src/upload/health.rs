@@ -33,8 +33,13 @@ pub struct LostOffsiteBackup {
 
 impl OffsiteHealth {
     pub(crate) fn from_state(state: &UploadState) -> Self {
-        let backup =
-            |manifest: &str| OffsiteObjectKey::parse_relative(manifest)?.into_backup_name();
+        let backup = |manifest: &str| {
+            Some(
+                OffsiteObjectKey::parse_relative(manifest)?
+                    .backup_name()
+                    .to_string(),
+            )
+        };
         let intact = state.copies.iter().filter(|copy| copy.lost.is_none());
         let intact: Vec<_> = intact.filter_map(|copy| backup(&copy.manifest)).collect();
         let lost = state.copies.iter().rev().filter_map(|copy| {

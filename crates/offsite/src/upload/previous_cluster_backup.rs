@@ -47,7 +47,7 @@ fn uploaded_lineages(
     let mut uploaded = list_node_backups(store, &own)?;
     uploaded.retain(|copy| lineages.contains(&copy.key.lineage.id));
     let is_lost = |condition: &Restorability| matches!(condition, Restorability::Lost(loss) if loss.needs_replacement());
-    let conditions = check_restorability(store, &mut uploaded)?;
+    let conditions = check_restorability(store, &uploaded)?;
     let intact = uploaded
         .iter()
         .zip(&conditions)

@@ -1,6 +1,6 @@
 //! Reconciles the upload state with the store before an upload, so that lost data is sent again.
 
-use crate::format::{ObjectLossKind, OffsiteObjectKey, ROOT, format_key_time};
+use crate::format::{LineageLabel, ObjectLossKind, OffsiteObjectKey, ROOT, format_key_time};
 use crate::pack_listing::{PackListing, StoredPack, check_archives};
 use crate::store::{Store, StoredObject};
 use crate::upload::scrub::{DAILY_SCRUB_BYTES, has_unchecked_marker, scrub_manifests, scrub_packs};
@@ -9,16 +9,17 @@ use crate::upload_error::UploadError;
 use crate::upload_state::{TrackedBackup, UploadState};
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
-use repository::directory::{StoredBackup, parse_backup_time};
-use std::collections::BTreeMap;
+use repository::directory::StoredBackup;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The node's clock sets expiry times, but the store's clock enforces them.
 const MAX_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
-/// Reconciles `state` with the store. Switches to a fresh state if another machine has continued
-/// this lineage. Returns whether the last off-site backup is intact.
+/// Reconciles `state` with the store. Switches to a fresh state if `backup` does not belong in the
+/// current lineage. Returns whether the last off-site backup is intact.
 pub(crate) fn reconcile_state(
+    backup: &StoredBackup,
     state: &mut UploadState,
     fresh: impl FnOnce() -> Result<UploadState, UploadError>,
     store: &dyn Store,
@@ -28,8 +29,13 @@ pub(crate) fn reconcile_state(
 ) -> Result<bool, UploadError> {
     let state_error = UploadError::state(dir);
     let mut manifests = Vec::new();
+    // Uploads that a rollback made this disk forget may have expired by now.
+    let since = state
+        .last
+        .as_ref()
+        .map_or(now, |last| last.copied_at.min(now));
     for dir in OffsiteObjectKey::dirs("manifest", &state.lineage()) {
-        manifests.extend(store.list_from(&dir, &format_key_time(now))?);
+        manifests.extend(store.list_from(&dir, &format_key_time(since))?);
     }
     check_archives(store, &mut manifests);
     let listing = PackListing::load(store, &state.lineage(), now)?;
@@ -44,15 +50,22 @@ pub(crate) fn reconcile_state(
         state.commit_upload(written);
         state.write(dir).map_err(state_error)?;
     }
-    let newest = manifests
+    let keys = manifests
         .iter()
-        .filter_map(|listed| listed.name.parse().ok());
-    let newest = newest.filter_map(OffsiteObjectKey::into_backup_name);
-    let own = state.last.as_ref().map(|copy| copy.backup.clone());
-    if newest.max() > own {
-        // Another machine uses a clone of this state, or the disk was rolled back. Each continues
-        // in its own lineage.
-        let other = fresh()?;
+        .filter_map(|listed| listed.name.parse::<OffsiteObjectKey>().ok());
+    let tracked: BTreeSet<_> = state.copies.iter().map(|copy| &copy.manifest).collect();
+    let untracked: Vec<_> = keys
+        .filter(|key| !tracked.contains(&key.relative_name()))
+        .collect();
+    let next = (backup.name(), &LineageLabel::from_metadata(&backup.record));
+    let ancestor = state.ancestor();
+    let ends_lineage = match &ancestor {
+        Some(last) => last.ends_lineage(&state.lineage(), next, untracked.iter()),
+        None => !untracked.is_empty(),
+    };
+    if ends_lineage {
+        let mut other = fresh()?;
+        other.labeled = ancestor;
         // A final backup always has the same lineage. Starting over would resend all of it each
         // time.
         if other.lineage() != state.lineage() {
@@ -93,7 +106,7 @@ pub(crate) fn reconcile_state(
         match tracked {
             Some(tracked) => tracked.lost.is_none(),
             // An older version uploaded the backup and did not record its packs.
-            None => is_listed(&last.manifest) && losses.is_empty(),
+            None => is_unexpired(&last.manifest) && is_listed(&last.manifest) && losses.is_empty(),
         }
     });
     state.write(dir).map_err(state_error)?;
@@ -183,23 +196,4 @@ fn check_clock(store: &dyn Store) -> Result<(), UploadError> {
         });
     }
     Ok(())
-}
-
-/// Returns whether the cluster was reset or restored under the same ID since the last upload. The
-/// lost cluster's backups must not be pruned as if they were older backups of the new one.
-pub(crate) fn is_new_incarnation(state: &UploadState, backup: &StoredBackup) -> bool {
-    const DAY: SignedDuration = SignedDuration::from_hours(24);
-    let last = state.last.as_ref();
-    last.is_some_and(|last| {
-        let record = &backup.record;
-        let is_later = *backup.name() > *last.backup && record.incarnation != state.incarnation;
-        // The revision may already be higher, or have been bumped by a restore. But a node that
-        // retains no backups records a new incarnation every time.
-        let began = state.incarnation.as_deref().and_then(parse_backup_time);
-        let lasted = began.zip(parse_backup_time(&last.backup));
-        let has_lasted = lasted.is_some_and(|(began, last)| last.duration_since(began) >= DAY);
-        is_later
-            && (has_lasted && record.incarnation.is_some()
-                || record.snapshot.revision < last.revision)
-    })
 }

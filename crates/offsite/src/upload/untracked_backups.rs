@@ -10,7 +10,6 @@ use crate::pack_listing::mark_corrupt;
 use crate::store::{Store, StoreError};
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
-use repository::directory::format_backup_name;
 use std::collections::BTreeMap;
 
 /// Leaves part of the daily budget for the current lineage.
@@ -31,6 +30,7 @@ pub(crate) fn list_node_backups(
     let filter = OffsiteFilter {
         node: Some(&own.node),
         cluster: Some(own.cluster),
+        lineage: None,
     };
     list_backups(store, &filter)
 }
@@ -43,10 +43,7 @@ pub(crate) fn find_other_server(
     now: Timestamp,
 ) -> Option<String> {
     let first = copies.iter().rfind(|copy| copy.key.lineage == *own)?;
-    let since = now
-        .checked_sub(ACTIVE_WINDOW)
-        .ok()
-        .map(format_backup_name)?;
+    let since = now.checked_sub(ACTIVE_WINDOW).ok()?;
     let is_concurrent = |copy: &&OffsiteBackup| {
         copy.key.lineage != *own && !copy.key.is_final_backup() && copy.created > first.created
     };
@@ -119,7 +116,7 @@ fn untracked_objects(
         lineages.entry(&copy.key.lineage).or_default().push(copy);
     }
     let mut newest_first: Vec<_> = lineages.into_values().collect();
-    newest_first.sort_by_key(|copies| std::cmp::Reverse(copies.first().map(|copy| &copy.created)));
+    newest_first.sort_by_key(|copies| std::cmp::Reverse(copies.first().map(|copy| copy.created)));
     let mut all = BTreeMap::new();
     for copies in newest_first.into_iter().take(MAX_LINEAGES) {
         if let Some(references) = load_lineage_references(store, &copies) {

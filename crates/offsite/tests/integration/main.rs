@@ -8,5 +8,7 @@
 
 mod lifecycle;
 mod prune_histories;
+mod random;
+mod simulation;
 mod stores;
 mod year_long;

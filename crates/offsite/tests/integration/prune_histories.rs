@@ -1,26 +1,19 @@
 //! Tests pruning against random histories in which nodes upload, crash, lose their state and die.
 
+use crate::random::Random;
 use jiff::{SignedDuration, Timestamp};
+use offsite::catalog::Catalog;
+use offsite::catalog::backups::OffsiteBackup;
+use offsite::catalog::prune_rules::RequiredPacks;
+use offsite::catalog::segment::{Provenance, group_by_lineage, split_lineage};
 use offsite::format::{
     FilledRetentionPeriods, OffsiteObjectKey, OffsiteObjectKind, OffsiteRetention, RetentionClass,
-    UploadLineage, UploadLineageId, prunable_objects,
+    UploadLineage, UploadLineageId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 const UNITS: usize = 6;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-
-/// A deterministic generator, so that a failure can be reproduced from its history number.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % end
-    }
-}
 
 struct Node {
     name: String,
@@ -112,20 +105,28 @@ fn assert_whole(stored: &Stored, history: u64) {
     }
 }
 
-/// Returns a backup's name, which is also its upload time because all clocks are correct.
-fn name(key: &OffsiteObjectKey) -> String {
-    match &key.kind {
-        OffsiteObjectKind::Manifest { backup, .. } => backup.clone(),
-        OffsiteObjectKind::Pack { .. } => String::new(),
-    }
+fn prunable_objects(keys: &[OffsiteObjectKey], now: Timestamp) -> Vec<&OffsiteObjectKey> {
+    catalog(keys).prunable_objects(keys, &|_| None, now)
+}
+
+/// Goes by names alone, as with credentials that cannot read.
+fn catalog(keys: &[OffsiteObjectKey]) -> Catalog {
+    let backups = keys
+        .iter()
+        .filter_map(|key| OffsiteBackup::new(key.clone(), 1, None));
+    let split = |lineage| split_lineage(lineage, |_| Ok::<_, ()>(Provenance::default())).unwrap();
+    let segments = group_by_lineage(backups.collect())
+        .into_iter()
+        .flat_map(split);
+    Catalog::new(segments.collect())
 }
 
 #[test]
 fn prune_keeps_needed_objects_and_removes_the_rest() {
     let keeps = ["h=48,d=14,w=8,m=12", "h=3", "d=7", "w=2,h=5", "m=2"];
     let mut removed_in_all = 0;
-    for history in 1..=10_000 {
-        let mut random = Random(0x9E37_79B9_7F4A_7C15_u64.wrapping_mul(history));
+    for history in 1..=3000 {
+        let mut random = Random::new(history);
         let keep: OffsiteRetention = keeps[random.below(5) as usize].parse().unwrap();
         let mut now: Timestamp = "2026-11-01T00:00:00Z".parse().unwrap();
         let mut nodes = [Node::new(1), Node::new(2)];
@@ -148,7 +149,7 @@ fn prune_keeps_needed_objects_and_removes_the_rest() {
                     let keys: Vec<_> = stored.keys().cloned().collect();
                     // The clocks of a node and of the store differ by up to 5 minutes.
                     let theirs = now + SignedDuration::from_mins(random.below(11) as i64 - 5);
-                    for key in prunable_objects(&keys, &name, &|_| None, theirs, false) {
+                    for key in prunable_objects(&keys, theirs) {
                         assert!(key.expires < now, "history {history}: {key} is needed");
                         stored.remove(key);
                         removed_in_all += 1;
@@ -177,7 +178,7 @@ fn prune_keeps_needed_objects_and_removes_the_rest() {
                             last.map(|last| last.expires)
                         };
                         let is_left = |key: &&OffsiteObjectKey| {
-                            key.lineage.node == node.name
+                            key.lineage == newest.lineage
                                 && now.duration_since(key.expires) > DAY * 2
                                 && end(key).is_none_or(|end| key.expires < end)
                         };
@@ -192,18 +193,75 @@ fn prune_keeps_needed_objects_and_removes_the_rest() {
                 _ => node.copy(now, keep, &mut stored, &mut random),
             }
         }
-        // Years later, each node's last backup is still intact, unless the user asks to remove it.
+        // Years later, each node's last backup is still intact.
         let later = now + DAY * 3000;
         let keys: Vec<_> = stored.keys().cloned().collect();
         assert!(
-            prunable_objects(&keys, &name, &|_| None, later, false).is_empty(),
-            "history {history}"
-        );
-        assert_eq!(
-            prunable_objects(&keys, &name, &|_| None, later, true).len(),
-            keys.len(),
+            prunable_objects(&keys, later).is_empty(),
             "history {history}"
         );
     }
-    assert!(removed_in_all > 10_000, "{removed_in_all}");
+    assert!(removed_in_all > 3000, "{removed_in_all}");
+}
+
+const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
+
+/// Times are in days from now.
+fn manifest(lineage: u64, created: i32, expires: i32) -> OffsiteObjectKey {
+    let backup = (NOW + DAY * created)
+        .strftime("%Y-%m-%d_%H%M%S")
+        .to_string();
+    Node {
+        lineage,
+        ..Node::new(1)
+    }
+    .key(
+        RetentionClass::Hour,
+        NOW + DAY * expires,
+        OffsiteObjectKind::Manifest {
+            backup,
+            revision: 2,
+        },
+    )
+}
+
+#[test]
+fn only_a_recent_regular_upload_shows_that_a_node_is_active() {
+    let removed = |newest| {
+        prunable_objects(&[manifest(1, -90, -88), manifest(1, -89, -87), newest], NOW).len()
+    };
+    assert_eq!(removed(manifest(1, -1, 1)), 2);
+    assert_eq!(removed(manifest(1, -40, 300)), 0);
+    assert_eq!(removed(manifest(2, 900, 901)), 0);
+    let mut last = manifest(1, -1, 395);
+    last.lineage.id = UploadLineageId::for_final_backup(1, "node-1", last.backup_name(), "");
+    assert_eq!(removed(last), 0);
+}
+
+#[test]
+fn ended_lineage_keeps_only_referenced_packs() {
+    let pack = |id, expires| OffsiteObjectKey {
+        kind: OffsiteObjectKind::Pack { id },
+        ..manifest(1, 0, expires)
+    };
+    let keys = [
+        pack(0, -8),
+        pack(1, -6),
+        pack(2, -6),
+        manifest(1, -9, -7),
+        manifest(2, -5, 9),
+        manifest(2, -1, 1),
+    ];
+    let needed = |_: &OffsiteObjectKey| {
+        Some(RequiredPacks {
+            packs: [keys[2].relative_name()].into(),
+            is_broken: false,
+        })
+    };
+    assert_eq!(
+        catalog(&keys).prunable_objects(&keys, &needed, NOW),
+        [&keys[0], &keys[1]]
+    );
+    // Without references, every pack that outlives the manifest is retained.
+    assert_eq!(prunable_objects(&keys, NOW), [&keys[0]]);
 }

@@ -278,8 +278,8 @@ fn every_month_is_restorable_after_a_year_of_faults() {
             prune(&year.store, &OffsiteFilter::default(), false, false).unwrap();
         }
     }
-    let mut all = list_backups(&year.store, &OffsiteFilter::default()).unwrap();
-    let known = check_restorability(&year.store, &mut all).unwrap();
+    let all = list_backups(&year.store, &OffsiteFilter::default()).unwrap();
+    let known = check_restorability(&year.store, &all).unwrap();
     let now = year.store.now();
     let (mut lost, mut came) = (0, 0);
     let mut months = BTreeSet::new();
@@ -293,7 +293,7 @@ fn every_month_is_restorable_after_a_year_of_faults() {
         let (_, report) = fetched.unwrap_or_else(|error| panic!("{}: {error}", copy.key));
         assert!(report.ok, "{}", copy.key);
         came += 1;
-        months.insert(copy.created.get(..7).unwrap().to_string());
+        months.insert(copy.created.strftime("%Y-%m").to_string());
     }
     println!(
         "{created} uploads, {failed} failed, {harmed} objects corrupted or deleted; {came} of {} \

@@ -43,7 +43,7 @@ pub enum RetentionLimit {
 }
 
 /// A cluster incarnation, as named in one node's backup metadata.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct RecordedIncarnation {
     pub node: String,
     /// The incarnation's first backup on that node.
@@ -53,7 +53,7 @@ pub struct RecordedIncarnation {
 }
 
 /// The properties of a backup that retention and restore selection use.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BackupCandidate {
     pub name: String,
     pub sequence: u64,

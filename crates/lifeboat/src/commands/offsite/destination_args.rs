@@ -2,7 +2,9 @@
 
 use jiff::Timestamp;
 use offsite::catalog::filter::OffsiteFilter;
+use offsite::format::{UploadLineage, UploadLineageId};
 use offsite::store::{Store, StoreSettings, StoreUrl};
+use std::convert::Infallible;
 use std::path::PathBuf;
 
 /// The off-site destination.
@@ -38,11 +40,15 @@ impl DestinationArgs {
 #[derive(Debug, clap::Args)]
 pub(super) struct FilterArgs {
     /// Only include backups from this node
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = |text: &str| Ok::<_, Infallible>(UploadLineage::stored_node_name(text)))]
     pub(super) node: Option<String>,
     /// Only include backups from this cluster
     #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
     pub(super) cluster: Option<u64>,
+    /// Only include one node's backups of one cluster history, identified by a lineage ID from
+    /// `list`. Use this to tell apart clusters that have the same cluster ID and node names
+    #[arg(long, value_name = "ID")]
+    pub(super) lineage: Option<UploadLineageId>,
 }
 
 impl FilterArgs {
@@ -50,6 +56,7 @@ impl FilterArgs {
         OffsiteFilter {
             node: self.node.as_deref(),
             cluster: self.cluster,
+            lineage: self.lineage,
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Implements `etcd-lifeboat offsite fetch`.
 
 use super::destination_args::{DestinationArgs, FilterArgs};
-use crate::cli::backup_source::download;
+use crate::cli::offsite_download::{download, split_lineage};
 use crate::cli::verify_report::format_report;
 use crate::cli::{exit_code, output};
 use anyhow::Context;
 use disk::durable_file;
 use jiff::{Timestamp, Zoned};
+use offsite::catalog::resolve::BackupRequest;
 use offsite::encryption::AgeIdentities;
-use offsite::select::resolve_and_download::{BackupSelectionCriteria, DownloadOptions};
+use offsite::select::downloader::{DownloadOptions, DownloadedBackup};
 use policy::time_parser::parse_time;
 use repository::directory::Repository;
 use restore::LATEST;
@@ -19,6 +20,9 @@ use text::shell::ShellCommand;
 ///
 /// NAME is a backup name shown by `list`, or `latest`. You can pass the downloaded directory to
 /// other commands, such as `restore`, `cluster-restore`, `verify` and `diff`.
+///
+/// If NAME matches backups of several clusters, you are asked to choose. Without a terminal, the
+/// command fails and prints a command for each choice.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -77,10 +81,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::require_directory(&args.to)?;
     let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
     let store = args.dest.open()?;
-    let request = BackupSelectionCriteria {
-        node: args.filter.node.as_deref(),
-        cluster: args.filter.cluster,
-        name: Some(&*args.name).filter(|name| *name != LATEST),
+    let (name, lineage) = split_lineage(&args.name).map_err(exit_code::usage_error)?;
+    let mut filter = args.filter.to_filter();
+    filter.lineage = lineage.or(filter.lineage);
+    let request = BackupRequest {
+        filter,
+        name: Some(name).filter(|name| *name != LATEST),
         not_after: args.not_after,
         not_above: None,
     };
@@ -89,7 +95,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         signer: args.signer.as_deref(),
         to: &args.to,
     };
-    let (path, report) = download(&request, &*store, &options)?;
+    let DownloadedBackup { path, report, .. } = download(&args.name, &request, &*store, &options)?;
     output::print(&format_report(&path.display().to_string(), &report));
     hold_downloaded_backup(&args.to, &path);
     Ok(exit_code::success_if(report.ok))

@@ -5,24 +5,28 @@ use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::Timestamp;
-use offsite::catalog::backups::list_backups;
+use offsite::catalog::Catalog;
 use offsite::catalog::restorability_report::{
-    ClusterBackup, PreviousCluster, RestorabilityReport, UnknownRestorabilityReason,
+    ClusterBackup, ListedHistory, PreviousCluster, RestorabilityReport, UnknownRestorabilityReason,
 };
 use offsite::download::backup::load_metadata;
 use offsite::encryption::AgeIdentities;
+use offsite::select::load_catalog::load_catalog;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// List off-site backups and the nodes that uploaded them, most recent first
+///
+/// A second table shows each cluster's histories and their recovery windows. A new history begins
+/// whenever etcd is reset or restored, and appears as a branch below the one that it replaced.
 ///
 /// LAST READ shows when the node last confirmed that the backup's data is intact at the
 /// destination. Each node checks a portion of its uploaded data daily, provided that it has read
 /// access.
 ///
 /// Each node uploads its own backups. To download a backup from a specific node, use `fetch NAME
-/// --node NODE`. Backups taken before a cluster was rebuilt are marked "previous cluster". With
-/// --offsite-key, the list also shows when the previous cluster was created.
+/// --node NODE`. Backups taken before etcd was reset or restored are marked "previous cluster".
+/// With --offsite-key, the list also shows when the previous cluster was created.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -33,7 +37,8 @@ pub(super) struct Args {
     dest: DestinationArgs,
     #[command(flatten)]
     filter: FilterArgs,
-    /// Private key file, used to show when previous clusters were created
+    /// Private key file, used to show when previous clusters were created, and to tell apart the
+    /// histories of backups that older versions uploaded
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Output format
@@ -43,15 +48,19 @@ pub(super) struct Args {
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let store = args.dest.open()?;
-    let copies = list_backups(&*store, &args.filter.to_filter())?;
-    if copies.is_empty() {
+    let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
+    let filter = args.filter.to_filter();
+    let catalog = load_catalog(&*store, &filter, identities.as_ref())?.catalog;
+    let listing = RestorabilityReport::new(&*store, &catalog, &filter, |key| {
+        load_metadata(&*store, key, identities.as_ref())
+    })?;
+    if listing.backups.is_empty() {
         output::note(&format!(
             "no matching backups found in {}. Check the URL. For a file:// destination, also \
              check that the filesystem is mounted",
             store.name()
         ));
     }
-    let listing = RestorabilityReport::new(&*store, copies)?;
     if listing.unchecked == Some(UnknownRestorabilityReason::TooMany) {
         output::note(
             "too many backups to check whether they are restorable; narrow the list with --node \
@@ -65,13 +74,63 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
              verify` to check them",
         );
     }
-    let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
-    let listed = listing.into_backups(|key| load_metadata(&*store, key, identities.as_ref()));
     output::print(&match args.output {
-        Format::Json => output::json(&listed)?,
-        Format::Table => Painter::stdout().columns(&table(&listed), &["NOTE"]),
+        Format::Json => output::json(&listing.backups)?,
+        Format::Table => {
+            Painter::stdout().columns(&table(&listing.backups), &["NOTE"])
+                + &history_table(&catalog, &listing.histories)
+        }
     });
     Ok(exit_code::SUCCESS)
+}
+
+/// Shows each cluster's first history, and its restores and rebuilds as branches.
+fn history_table(catalog: &Catalog, histories: &[ListedHistory<'_>]) -> String {
+    if histories.is_empty() {
+        return String::new();
+    }
+    let mut rows = Vec::new();
+    for listed in histories {
+        let history = listed.history;
+        let is_branch = histories.iter().any(|old| {
+            catalog
+                .successors(old.history)
+                .any(|new| new.id == history.id)
+        });
+        let status = match catalog.successors(history).next() {
+            Some(new) if history.is_previous() => format!("replaced by {}", new.number),
+            Some(new) => format!("probably continued by {}", new.number),
+            None if history.is_empty() => "current, empty".into(),
+            None => "current".into(),
+        };
+        let window = listed
+            .recovery_window
+            .map(|(first, last)| format!("{} to {}", format_utc(first), format_utc(last)));
+        let branch = if is_branch { "└─ " } else { "" };
+        let mut cells = [
+            format!("{branch}{}", history.number),
+            status,
+            window.unwrap_or("none".into()),
+        ];
+        for last in &listed.nodes {
+            let lineage = &last.key.lineage;
+            let own = [
+                format!("{:x}", lineage.cluster),
+                output::one_line(&lineage.node),
+                lineage.id.to_string(),
+            ];
+            rows.push([std::mem::take(&mut cells), own].concat());
+        }
+    }
+    let header = [
+        "HISTORY",
+        "STATUS",
+        "RECOVERY WINDOW (UTC)",
+        "CLUSTER",
+        "NODE",
+        "LINEAGE",
+    ];
+    format!("\n{}", output::table(header, rows))
 }
 
 fn describe_previous_cluster(cluster: &PreviousCluster) -> String {
@@ -135,6 +194,7 @@ fn table(listed: &[ClusterBackup]) -> String {
         "KEPT UNTIL",
         "ENCRYPTED",
         "LAST READ",
+        "HISTORY",
         "NOTE",
     ];
     let now = Timestamp::now();
@@ -153,6 +213,7 @@ fn table(listed: &[ClusterBackup]) -> String {
             until.map(format_utc).unwrap_or_default(),
             if is_encrypted { "yes" } else { "no" }.into(),
             last_read(line, now),
+            line.life.to_string(),
             output::one_line(&format_notes(line)),
         ];
         cells.into_iter().take(columns)

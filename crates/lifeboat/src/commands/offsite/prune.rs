@@ -3,17 +3,17 @@
 use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
-use offsite::catalog::backups::list_backups;
+use offsite::catalog::filter::OffsiteFilter;
 use offsite::prune::prune;
-use std::collections::BTreeSet;
+use offsite::select::load_catalog::load_catalog;
 use text::escape::counted;
 use text::shell::ShellCommand;
 
 /// Delete expired off-site backups
 ///
 /// Nodes never delete off-site backups, so run this command on another machine, using credentials
-/// with delete permission. If a node stops uploading, its most recent backups are retained even
-/// after they expire. Use --forget with --node or --cluster to delete those too.
+/// with delete permission. If a node stops uploading, all of its backups are retained even
+/// after they expire. Use --forget with --node, --cluster or --lineage to delete those too.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,26 +34,44 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    if args.forget && args.filter.node.is_none() && args.filter.cluster.is_none() {
+    let filter = args.filter.to_filter();
+    if args.forget && filter == OffsiteFilter::default() {
         return Err(usage_error(
-            "--forget requires --node or --cluster, because it can delete a node's last \
-             remaining backups",
+            "--forget requires --node, --cluster or --lineage, because it can delete a node's \
+             last remaining backups",
         ));
     }
     let store = args.dest.open()?;
-    if args.forget && args.filter.cluster.is_none() {
-        let copies = list_backups(&*store, &args.filter.to_filter())?;
-        let ids: BTreeSet<_> = copies.iter().map(|copy| copy.key.lineage.cluster).collect();
-        let clusters: Vec<_> = ids.iter().map(|id| format!("{id:x}")).collect();
-        if clusters.len() > 1 {
+    if args.forget {
+        let catalog = load_catalog(&*store, &filter, None)?.catalog;
+        let choices = catalog.forget_conflicts(&filter).into_iter().map(|entry| {
+            let last = entry.node.last();
+            let command = ShellCommand::new("etcd-lifeboat offsite prune")
+                .arg(store.name())
+                .options(
+                    "--credentials",
+                    args.dest.credentials.iter().map(|dir| dir.display()),
+                )
+                .flag_if(args.dry_run, "--dry-run")
+                .flag("--forget")
+                .option("--lineage", last.key.lineage.id);
+            let (number, cluster) = (entry.history.number, last.key.lineage.cluster);
+            format!(
+                "  {} (history {number}, cluster {cluster:x}), last backup {}\n    {command}",
+                last.node(),
+                last.backup
+            )
+        });
+        let choices: Vec<_> = choices.collect();
+        if !choices.is_empty() {
             return Err(usage_error(format!(
-                "more than one cluster at this destination has a node with this name: {}. \
-                 Select one with --cluster to avoid deleting another cluster's backups",
-                clusters.join(", ")
+                "--forget matches more than one cluster or cluster history, so nothing was \
+                 deleted. Run the command for the backups that you no longer need:\n{}",
+                choices.join("\n")
             )));
         }
     }
-    let pruned = prune(&*store, &args.filter.to_filter(), args.forget, args.dry_run)?;
+    let pruned = prune(&*store, &filter, args.forget, args.dry_run)?;
     let verb = if args.dry_run {
         "would delete"
     } else {

@@ -5,8 +5,9 @@ use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::{exit_code, output};
 use jiff::Timestamp;
 use offsite::decryption_test_record;
-use offsite::download::verify::{backups_to_verify, verify};
+use offsite::download::verify::verify;
 use offsite::encryption::AgeIdentities;
+use offsite::select::load_catalog::load_catalog;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::escape::counted;
@@ -41,7 +42,12 @@ pub(super) struct Args {
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
     let store = args.dest.open()?;
-    let (copies, expired) = backups_to_verify(&*store, &args.filter.to_filter(), args.all)?;
+    let filter = args.filter.to_filter();
+    let catalog = load_catalog(&*store, &filter, identities.as_ref())?.catalog;
+    let now = store
+        .clock()
+        .map_or_else(Timestamp::now, |(store_time, _)| store_time);
+    let (copies, expired) = catalog.backups_to_verify(&filter, args.all, now);
     anyhow::ensure!(
         !copies.is_empty(),
         "no matching backups found in {}",
@@ -53,7 +59,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let mut rows = Vec::new();
     for copy in copies {
         let signer = args.signer.as_deref();
-        let read = verify(&*store, &copy, identities.as_ref(), signer, &bar);
+        let read = verify(&*store, copy, identities.as_ref(), signer, &bar);
         let result = match read {
             Ok(read) => {
                 if copy.key.encrypted {
@@ -70,7 +76,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
                 format!("FAILED: {error}")
             }
         };
-        rows.push([copy.backup, copy.key.lineage.node, result].map(|text| output::one_line(&text)));
+        rows.push([&copy.backup, copy.node(), &result].map(output::one_line));
     }
     bar.finish();
     if expired > 0 {

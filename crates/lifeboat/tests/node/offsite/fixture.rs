@@ -125,6 +125,17 @@ impl OffsiteFixture {
         (names(&to, "backup").concat(), told(&fetched))
     }
 
+    /// Returns the output of a download that must fail.
+    pub(crate) fn fetch_fails(&self, wanted: &[&str]) -> String {
+        let (url, key, to) = (self.url(), self.at("private"), self.at("refused"));
+        let flags = ["--key", &key, "--to", &to];
+        let output = self.output_of(command(
+            &[&["offsite", "fetch", &url], wanted, &flags].concat(),
+        ));
+        assert_eq!(output.status.code(), Some(1), "{}", told(&output));
+        told(&output)
+    }
+
     /// Restarts etcd without data. The same flags produce the same member and cluster IDs.
     pub(crate) fn build_again(&mut self) {
         self.server.stop();

@@ -244,39 +244,6 @@ fn old_key_fetches_the_newest_backup_encrypted_for_it() {
 }
 
 #[test]
-fn fetch_by_node_mentions_a_newer_backup_of_another_node() {
-    let Some(place) = UploadingNode::new() else {
-        return;
-    };
-    place.copy("first", "private");
-    let [names, _] = place.names();
-    let manifest = |path: &PathBuf| text(path).contains(&format!("{}-r", names[0]));
-    let found = files(&PathBuf::from(place.at("store")));
-    let own = found.into_iter().find(manifest).unwrap();
-    let fetch = || {
-        let (key, to) = (place.at("private"), place.at("to"));
-        let node = text(&own).split("/manifest/").nth(1).unwrap();
-        let (node, _) = node.split('/').nth(1).unwrap().rsplit_once('-').unwrap();
-        place.run(&[
-            "fetch", "latest", "--node", node, "--key", &key, "--to", &to,
-        ])
-    };
-    assert!(!fetch().contains("has a more recent off-site backup"));
-    // Add a manifest that makes the store list a newer backup of another node.
-    let dir = own.parent().unwrap().parent().unwrap();
-    let other = dir.with_file_name("other-0000000000000007");
-    let other = other.join(own.parent().unwrap().file_name().unwrap());
-    std::fs::create_dir_all(&other).unwrap();
-    let later = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(20);
-    let later = later.strftime("%Y-%m-%d_%H%M%S").to_string();
-    std::fs::write(other.join(format!("{later}-r999999.zst")), "x").unwrap();
-    std::fs::remove_dir_all(place.at("to")).unwrap();
-    let said = fetch();
-    let expected = format!("other has a more recent off-site backup ({later}");
-    assert!(said.contains(&expected), "{said}");
-}
-
-#[test]
 fn fetch_warns_about_a_backup_taken_without_quorum() {
     let Some(place) = UploadingNode::new() else {
         return;
@@ -304,7 +271,7 @@ fn fetch_warns_about_a_backup_taken_without_quorum() {
     members[0].crash();
     members[1].crash();
     // By its name, this one is the last backup.
-    let behind = back_up(&members[2], "cut-off", 3600);
+    let behind = back_up(&members[2], "cut-off", 3 * 3600);
     members[0].restart(&binaries);
     members[0].etcdctl_ok(&["put", "key", "2", "--command-timeout=30s"]);
     let well = back_up(&members[0], "well", -300);
@@ -325,6 +292,10 @@ fn fetch_warns_about_a_backup_taken_without_quorum() {
         "--to",
         &to,
     ]);
+    assert!(
+        said.contains("well has a more recent off-site backup"),
+        "{said}"
+    );
     assert!(said.contains("cut-off had no quorum"), "{said}");
     assert!(
         said.contains(&format!("{well} from well has more recent data")),

@@ -2,6 +2,7 @@
 #![cfg(feature = "offsite")]
 
 mod advice;
+mod catalog;
 mod fixture;
 mod lost_objects;
 mod manual;

@@ -52,8 +52,8 @@ fn damage(pack: &PathBuf) {
 
 /// Returns the conditions that `list` shows for the backups, newest first.
 fn shown(store: &dyn Store) -> Vec<Restorability> {
-    let mut copies = list_backups(store, &OffsiteFilter::default()).unwrap();
-    check_restorability(store, &mut copies).unwrap()
+    let copies = list_backups(store, &OffsiteFilter::default()).unwrap();
+    check_restorability(store, &copies).unwrap()
 }
 
 #[test]
@@ -215,6 +215,20 @@ fn false_manifest_marker_is_ignored_if_the_node_can_read() {
     assert!(node.copy_at(later, BACKUPS[0], &*store).unwrap().existed);
 }
 
+/// Adds the manifests of a rebuilt cluster that has been running for two days.
+fn add_successor(store: &dyn Store, mut key: OffsiteObjectKey) {
+    let now = Timestamp::now();
+    (key.lineage.id, key.expires) = (UploadLineageId(1), now + SignedDuration::from_hours(99));
+    for hours in [48, 0] {
+        let backup = format_backup_name(now - SignedDuration::from_hours(hours));
+        key.kind = OffsiteObjectKind::Manifest {
+            backup,
+            revision: 1,
+        };
+        store.put(&key.to_string(), "x".into()).unwrap();
+    }
+}
+
 #[test]
 fn prune_skips_a_node_whose_needed_packs_are_unknown() {
     let node = Node::new();
@@ -228,22 +242,11 @@ fn prune_skips_a_node_whose_needed_packs_are_unknown() {
         .remove(0)
         .key;
     let needs = SidecarObjectKind::References.name(&newest.to_string());
-    let mut put = |expires, kind| {
-        (newest.expires, newest.kind) = (expires, kind);
-        store.put(&newest.to_string(), "x".into()).unwrap();
-        newest.lineage.id = UploadLineageId(1);
-    };
     let (backup, revision) = ("2026-12-01_000000".into(), 1);
-    put(
-        now - SignedDuration::from_hours(99),
-        OffsiteObjectKind::Manifest { backup, revision },
-    );
-    // The cluster was built again.
-    let (backup, revision) = (format_backup_name(now), 1);
-    put(
-        now + SignedDuration::from_hours(99),
-        OffsiteObjectKind::Manifest { backup, revision },
-    );
+    newest.kind = OffsiteObjectKind::Manifest { backup, revision };
+    newest.expires = now - SignedDuration::from_hours(99);
+    store.put(&newest.to_string(), "x".into()).unwrap();
+    add_successor(&*store, newest);
     let failing = FailingStoreWrapper::new(directory(&node), move |_, name| name == needs);
     let pruned = prune(&failing, &OffsiteFilter::default(), false, false).unwrap();
     assert_eq!((pruned.removed, pruned.refused), (0, 1));
@@ -521,16 +524,11 @@ fn prune_keeps_the_previous_backup_if_the_last_manifest_is_empty() {
     let now = Timestamp::now();
     let long_ago = now - SignedDuration::from_hours(500 * 24);
     let [_, last] = BACKUPS.map(|name| node.copy_at(long_ago, name, &*store).unwrap());
-    let mut key = OffsiteObjectKey::parse_relative(&last.copy.manifest).unwrap();
+    let key = OffsiteObjectKey::parse_relative(&last.copy.manifest).unwrap();
     // As after a `cp` that was interrupted.
     store.remove(&key.to_string()).unwrap();
     store.put(&key.to_string(), "".into()).unwrap();
-    // The cluster was built again.
-    let (backup, revision) = (format_backup_name(now), 1);
-    key.kind = OffsiteObjectKind::Manifest { backup, revision };
-    key.expires = now + SignedDuration::from_hours(99);
-    key.lineage.id = UploadLineageId(1);
-    store.put(&key.to_string(), "x".into()).unwrap();
+    add_successor(&*store, key);
     prune(&*store, &OffsiteFilter::default(), false, false).unwrap();
     let left = list_backups(&*store, &OffsiteFilter::default()).unwrap();
     assert!(left.iter().any(|copy| copy.backup == BACKUPS[0]));

@@ -9,7 +9,6 @@ mod faults;
 mod google;
 mod healing;
 mod locks;
-mod members;
 mod networks;
 mod rules;
 mod theft;

@@ -11,8 +11,7 @@ use std::process::Command;
 use test_support::etcd_server::{PreparedMember, TestEtcd, TestEtcdOptions};
 
 const DAY: i64 = 24 * HOUR;
-/// Part of both questions that ask the user to choose between two clusters.
-const QUESTION: &str = "do you want";
+const RESET: &str = "etcd was reset or restored between";
 const SENT: &str = "also uploaded";
 
 #[test]
@@ -34,11 +33,11 @@ fn lost_cluster_is_latest_for_a_day_and_retained_for_a_year() {
         said.contains("cluster created 3 May 2026, 31 keys"),
         "{said}"
     );
-    assert!(said.contains("To use the other backup"), "{said}");
+    assert!(said.contains("To use another backup"), "{said}");
     let (url, key) = (stage.url(), stage.at("private"));
     let restore = ["restore", &url, "--offsite-key", &key, "--data-dir"];
     let restored = stage.run(&[&restore[..], &[&stage.at("restored")]].concat());
-    assert!(told(&restored).contains("To use the other backup"));
+    assert!(told(&restored).contains("To use another backup"));
 
     // The upload of the next hour is retained for two days.
     for pause in [HOUR, 2 * DAY, 2 * DAY, 2 * DAY] {
@@ -214,7 +213,7 @@ fn new_backup_disk_is_not_treated_as_a_new_cluster() {
     stage.copy();
     let (latest, said) = stage.fetch("latest");
     assert_eq!(latest, newest);
-    assert!(!said.contains(QUESTION), "{said}");
+    assert!(!said.contains(RESET), "{said}");
 }
 
 #[test]
@@ -267,16 +266,14 @@ fn identical_clusters_sharing_a_destination_are_distinguished() {
         let warning = format!("node name and cluster ID. Its most recent backup is {before}");
         assert!(said.contains(&warning), "{said}");
     }
-    let (fetched, said) = stage.fetch("latest");
-    assert_eq!(fetched, newest);
-    assert!(said.contains("To use the other backup"), "{said}");
+    let said = stage.fetch_fails(&["latest"]);
     assert!(said.contains("cluster created 12 June 2026"), "{said}");
     assert!(said.contains("cluster created 3 May 2026"), "{said}");
     // The same holds for any time before.
     let time = stage.clock.now() - jiff::SignedDuration::from_hours(12);
-    let (fetched, said) = stage.fetch_with(&["latest", "--not-after", &time.to_string()]);
+    let said = stage.fetch_fails(&["latest", "--not-after", &time.to_string()]);
     assert!(
-        fetched < newest && said.contains("To use the other backup"),
+        said.contains("several clusters") && !said.contains(&newest),
         "{said}"
     );
 }
@@ -353,10 +350,7 @@ fn latest_follows_a_restored_cluster_with_a_new_id() {
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
         assert_eq!(fetched, newest, "{said}");
-        assert!(
-            said.contains("backups with different cluster IDs"),
-            "{said}"
-        );
+        assert!(said.contains(&before), "{said}");
     }
     // On a new machine, only the off-site backups reveal the revisions after the first restore.
     let seen = stage.server.client().member_id_and_revision().1;
@@ -507,7 +501,7 @@ fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
         let newest = stage.back_up();
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
-        assert!(fetched == newest && !said.contains(QUESTION), "{said}");
+        assert!(fetched == newest && !said.contains(RESET), "{said}");
     }
 }
 

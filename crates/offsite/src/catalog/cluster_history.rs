@@ -1,0 +1,304 @@
+//! Groups node histories into cluster histories, and determines which of those replaced which.
+//!
+//! This is the only inference in the catalog. The members of a cluster cannot share an identifier,
+//! because they could exchange it only through etcd, and a clone would inherit it.
+
+use crate::catalog::backups::OffsiteBackup;
+use crate::catalog::node_history::{NodeHistory, chain};
+use crate::catalog::segment::LineageSegment;
+use jiff::{SignedDuration, Timestamp};
+use policy::select_latest::SETTLED_AFTER;
+use std::cmp::Reverse;
+
+/// A node uploads only if its clock is within five minutes of the object store's.
+const MAX_NODE_SKEW: SignedDuration = SignedDuration::from_mins(10);
+/// The window within which the nodes of a cluster take their staggered backups.
+const ROW_WINDOW: SignedDuration = SignedDuration::from_mins(15);
+
+/// The off-site backups at a destination, by cluster history.
+#[derive(Debug)]
+pub struct Catalog {
+    /// Ordered by their end, so a successor always comes later.
+    pub histories: Vec<ClusterHistory>,
+}
+
+/// The backups that a cluster's members took between two resets or restores.
+#[derive(Debug)]
+pub struct ClusterHistory {
+    /// The position in the catalog.
+    pub id: usize,
+    /// The number that users see. Histories are counted from 1, in the order in which they began.
+    pub number: usize,
+    pub nodes: Vec<NodeHistory>,
+    pub successor: Option<Succession>,
+}
+
+/// How a cluster history was replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Succession {
+    pub at: Timestamp,
+    /// The ID of the history that replaced it.
+    pub by: usize,
+    /// Whether etcd may have kept running, and a node merely lost its upload state.
+    pub may_continue: bool,
+}
+
+impl Catalog {
+    pub fn new(segments: Vec<LineageSegment>) -> Self {
+        let mut groups = group_members(chain(segments));
+        groups.sort_by_key(|nodes| start(nodes));
+        let mut groups: Vec<_> = (1..).zip(groups).collect();
+        groups.sort_by_key(|(_, nodes)| end(nodes));
+        let histories = (0..)
+            .zip(groups)
+            .map(|(id, (number, nodes))| ClusterHistory {
+                id,
+                number,
+                nodes,
+                successor: None,
+            });
+        let mut catalog = Catalog {
+            histories: histories.collect(),
+        };
+        for id in 0..catalog.histories.len() {
+            for (old, succession) in catalog.find_predecessors(id) {
+                if let Some(old) = catalog.histories.get_mut(old) {
+                    old.successor = old.successor.into_iter().chain([succession]).min();
+                }
+            }
+        }
+        catalog
+    }
+
+    /// Returns every node history with the cluster history that it belongs to.
+    pub fn nodes(&self) -> impl Iterator<Item = (&ClusterHistory, &NodeHistory)> + Clone {
+        let all = self.histories.iter();
+        all.flat_map(|history| history.nodes.iter().map(move |node| (history, node)))
+    }
+
+    /// Returns the history that replaced `old`, the one that replaced that, and so on.
+    pub fn successors(&self, old: &ClusterHistory) -> impl Iterator<Item = &ClusterHistory> {
+        let next = |old: &ClusterHistory| self.histories.get(old.successor?.by);
+        std::iter::successors(next(old), move |old| next(old))
+    }
+
+    /// Returns the last successor of `old`, or else `old` itself.
+    pub fn current<'c>(&'c self, old: &'c ClusterHistory) -> &'c ClusterHistory {
+        self.successors(old).last().unwrap_or(old)
+    }
+
+    /// Returns when a history with data replaced `old`. An empty etcd replaces nothing.
+    pub fn replaced_at(&self, old: &ClusterHistory) -> Option<Timestamp> {
+        let replaced = std::iter::once(old).chain(self.successors(old));
+        let mut pairs = replaced.zip(self.successors(old));
+        let (last, _) = pairs.find(|(_, new)| !new.is_empty())?;
+        Some(last.successor?.at)
+    }
+
+    /// Returns whether the successors of `old` have been taking backups for a day.
+    pub fn is_closed(&self, old: &ClusterHistory) -> bool {
+        self.replaced_at(old).is_some_and(|at| {
+            let mut successors = self.successors(old);
+            successors.any(|new| end(&new.nodes).duration_since(at) >= SETTLED_AFTER)
+        })
+    }
+
+    /// Returns the IDs of the histories that the history `id` replaced.
+    fn find_predecessors(&self, id: usize) -> Vec<(usize, Succession)> {
+        let Some(new) = self.histories.get(id) else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        for node in &new.nodes {
+            let parent = self.nodes().find(|(_, old)| node.parent == Some(old.id));
+            let namesakes = self.nodes().filter(|(_, old)| {
+                old.end() < node.start && (old.shares_node(node) || old.shares_member(node))
+            });
+            // A new disk names no parent, and a rolled-back one has forgotten the latest.
+            let is_possible = |(history, old): &(&ClusterHistory, &NodeHistory)| match parent {
+                Some((parent, _)) => {
+                    node.is_fork && self.successors(parent).any(|later| later.id == history.id)
+                }
+                None => node.after.as_ref().is_none_or(|after| {
+                    after.lineage.cluster == old.cluster_id() && old.uid() == node.uid()
+                }),
+            };
+            let possible = namesakes.clone().filter(is_possible);
+            let latest = possible.max_by_key(|(_, old)| old.end());
+            // A history can be so short that only its final backup was uploaded.
+            let ended = namesakes.filter(|(_, old)| old.has_ended);
+            for (history, old) in parent.into_iter().chain(latest).chain(ended) {
+                // Members can rejoin a restored cluster one by one, or return to their own. But a
+                // machine that moves to another running cluster does not make that a successor.
+                let is_rejoin = node.parent == Some(old.id)
+                    && (old.uid() == node.uid()
+                        || new.nodes.iter().any(|own| old.parent == Some(own.id)));
+                let at = if is_rejoin {
+                    node.start
+                } else {
+                    start(&new.nodes)
+                };
+                if history.id < id && end(&history.nodes) < at {
+                    let may_continue = node.may_continue(old);
+                    found.push((
+                        history.id,
+                        Succession {
+                            at,
+                            by: id,
+                            may_continue,
+                        },
+                    ));
+                }
+            }
+        }
+        found.extend(
+            self.histories
+                .iter()
+                .take(id)
+                .filter_map(|old| Some((old.id, old.gives_way_to(new)?))),
+        );
+        found
+    }
+}
+
+impl ClusterHistory {
+    pub fn backups(&self) -> impl Iterator<Item = &OffsiteBackup> {
+        self.nodes.iter().flat_map(NodeHistory::backups)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.nodes.iter().all(NodeHistory::is_empty)
+    }
+
+    pub(super) fn start(&self) -> Timestamp {
+        start(&self.nodes)
+    }
+
+    /// Handles two histories that a running one outlasts: that of a member that never had a quorum,
+    /// and that of a restore that was undone before its first regular upload.
+    fn gives_way_to(&self, new: &Self) -> Option<Succession> {
+        let has_no_quorum = self.nodes.iter().all(|own| own.quorum.is_none());
+        let is_undone = self.nodes.iter().all(|own| own.has_ended)
+            && self.backups().all(|own| own.key.is_final_backup());
+        let mut pairs = self
+            .nodes
+            .iter()
+            .flat_map(|old| new.nodes.iter().map(move |peer| (old, peer)));
+        let (old, peer) = pairs.find(|(old, peer)| {
+            peer.quorum.is_some()
+                && peer.uid() == old.uid()
+                && (has_no_quorum && peer.cluster_id() == old.cluster_id()
+                    || is_undone && peer.shares_node(old))
+        })?;
+        Some(Succession {
+            at: end(&self.nodes).max(new.start()),
+            by: new.id,
+            may_continue: !is_undone && !peer.conflicts_with(old, MAX_NODE_SKEW),
+        })
+    }
+
+    /// Returns whether etcd is known to have been reset or restored since.
+    pub fn is_previous(&self) -> bool {
+        self.successor.is_some_and(|next| !next.may_continue)
+    }
+}
+
+/// Groups backups of one history that different nodes took at about the same time, newest first. A
+/// backup that was uploaded several times appears once, with its latest expiry time.
+pub fn group_into_rows(mut backups: Vec<&OffsiteBackup>) -> Vec<Vec<&OffsiteBackup>> {
+    backups.sort_by_key(|own| Reverse((own.created, &own.key.kind, own.node(), own.key.expires)));
+    backups.dedup_by(|a, b| a.is_same_backup(b));
+    let mut rows: Vec<Vec<&OffsiteBackup>> = Vec::new();
+    for backup in backups {
+        let fits = |other: &&OffsiteBackup| {
+            other.node() != backup.node()
+                && other.created.duration_since(backup.created) <= ROW_WINDOW
+        };
+        match rows.last_mut().filter(|row| row.iter().all(fits)) {
+            Some(row) => row.push(backup),
+            None => rows.push(vec![backup]),
+        }
+    }
+    rows
+}
+
+fn start(nodes: &[NodeHistory]) -> Timestamp {
+    let starts = nodes.iter().map(|node| node.start);
+    starts.min().unwrap_or_default()
+}
+
+fn end(nodes: &[NodeHistory]) -> Timestamp {
+    let quorums = nodes.iter().filter_map(|node| Some(node.quorum?.time));
+    quorums.max().unwrap_or_else(|| start(nodes))
+}
+
+fn group_members(mut nodes: Vec<NodeHistory>) -> Vec<Vec<NodeHistory>> {
+    let agree = |a: &NodeHistory, b: &NodeHistory| !a.conflicts_with(b, MAX_NODE_SKEW);
+    // If a member exists twice, a node that agrees with both could belong to either.
+    let twins: Vec<_> = nodes
+        .iter()
+        .filter(|a| nodes.iter().any(|b| a.is_twin_of(b)))
+        .collect();
+    let is_contested = |node: &&NodeHistory| {
+        let peers: Vec<_> = twins
+            .iter()
+            .filter(|twin| !twin.shares_member(node) && agree(node, twin))
+            .collect();
+        peers.iter().any(|a| peers.iter().any(|b| a.is_twin_of(b)))
+    };
+    let contested: Vec<_> = nodes
+        .iter()
+        .filter(is_contested)
+        .map(|node| node.id)
+        .collect();
+    let alone = nodes.extract_if(.., |node| contested.contains(&node.id));
+    let alone: Vec<_> = alone.map(|node| vec![node]).collect();
+
+    // Members that had a quorum at the same time are one cluster, unless they conflict.
+    nodes.sort_by_key(|node| Reverse(node.end()));
+    let mut groups: Vec<Vec<NodeHistory>> = Vec::new();
+    for node in nodes {
+        let fits = |group: &&mut Vec<NodeHistory>| {
+            group.iter().any(|peer| peer.overlaps(&node))
+                && group.iter().all(|peer| agree(peer, &node))
+        };
+        match groups.iter_mut().find(fits) {
+            Some(group) => group.push(node),
+            None => groups.push(vec![node]),
+        }
+    }
+
+    // The members' first backups do not overlap yet. With less evidence, the test is stricter.
+    groups.sort_by_key(|group| start(group));
+    let mut merged: Vec<Vec<NodeHistory>> = Vec::new();
+    for group in groups {
+        let identity = |group: &[NodeHistory]| {
+            let node = group.first()?;
+            Some((node.cluster_id(), node.uid().cloned(), node.is_empty()))
+        };
+        let own = identity(&group);
+        let mut related = merged
+            .iter_mut()
+            .rev()
+            .filter(|other| identity(other) == own);
+        let (before, is_only) = (related.next(), related.next().is_none());
+        let fits = |old: &NodeHistory, new: &NodeHistory| {
+            // A member without a quorum can have been left behind by any earlier history.
+            let is_plausible = match new.quorum {
+                Some(_) => !old.shares_member(new),
+                None => is_only,
+            };
+            is_plausible && !old.conflicts_with(new, SignedDuration::ZERO)
+        };
+        match before.filter(|before| {
+            before
+                .iter()
+                .all(|old| group.iter().all(|new| fits(old, new)))
+        }) {
+            Some(before) => before.extend(group),
+            None => merged.push(group),
+        }
+    }
+    merged.extend(alone);
+    merged
+}
