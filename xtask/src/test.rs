@@ -1,14 +1,14 @@
 //! Implements `cargo xtask test`, which runs the lints and one of four test suites.
 
 use crate::{dist, image};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use std::io::Write;
 use std::process::Command;
 use std::time::Instant;
 use test_support::etcd_binaries::{ETCD_VERSION_ENV, EtcdMinorVersion, VERSIONS};
 use test_support::requirement::{IMAGE, SKIPS_FILE};
 use test_support::store_programs::OTHER_STORE;
-use xtask::command::{cargo, root, run as run_command, target_dir};
+use xtask::command::{cargo, output, root, run as run_command, target_dir};
 use xtask::etcd;
 
 /// The modules of integration tests that need at most one etcd member, for a few seconds.
@@ -64,17 +64,16 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if let Err(error) = run_command(&mut kubernetes) {
         missing.push(format!("cannot build Kubernetes: {error:#}"));
     }
-    lint()?;
     // The tests record their API requests for the permission audit. Only this run may count.
     let _ = std::fs::remove_dir_all(target_dir().join("tmp/asked"));
     if args.all {
+        lint()?;
         all(&runner, &skips)?;
+    } else if matches!(runner, Runner::Nextest) {
+        test_while_linting(if args.full { "default" } else { "ci" }, &skips)?;
     } else {
-        let mut tests = runner.tests(&["--workspace"]);
-        if matches!(runner, Runner::Nextest) && !args.full {
-            tests.arg("--profile=ci");
-        }
-        run_tests(tests, &skips)?;
+        lint()?;
+        run_tests(runner.tests(&["--workspace"]), &skips)?;
     }
     // The audit needs the requests of every cluster test.
     if args.full || args.all {
@@ -91,6 +90,30 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
 fn run_tests(mut tests: Command, skips: &tempfile::NamedTempFile) -> Result<()> {
     run_command(tests.env(SKIPS_FILE, skips.path()))
+}
+
+/// Runs the tests of a nextest profile. The lints use the CPU time that waiting tests leave idle.
+fn test_while_linting(profile: &str, skips: &tempfile::NamedTempFile) -> Result<()> {
+    // Given a list of binaries, nextest does not need Cargo's build lock, which the lints hold.
+    let mut list = cargo();
+    list.args(["nextest", "list", "--workspace"])
+        .args(["--list-type=binaries-only", "--message-format=json"]);
+    let binaries = tempfile::NamedTempFile::new().context("create the list of test binaries")?;
+    std::fs::write(&binaries, output(&mut list)?)?;
+    let mut tests = Runner::Nextest.tests(&["--profile", profile]);
+    tests.arg("--binaries-metadata").arg(binaries.path());
+
+    let lints = std::thread::spawn(|| {
+        // On Linux, this affects only the calling thread and the processes that it starts.
+        rustix::process::nice(19).context("lower the priority of the lints")?;
+        lint()
+    });
+    let tested = run_tests(tests, skips);
+    let linted = lints.join().map_err(|_| anyhow!("the lints panicked"))?;
+    match (tested, linted) {
+        (Err(tests), Err(lints)) => bail!("{tests:#}\n{lints:#}"),
+        (tested, linted) => tested.and(linted),
+    }
 }
 
 fn quick(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
