@@ -6,6 +6,7 @@ use crate::pki::{CertificateAuthority, Pki};
 use crate::private_network::PrivateNetwork;
 use crate::reserved_port::ReservedPort;
 use crate::scratch_dir::TestDir;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -14,6 +15,9 @@ use std::time::{Duration, Instant};
 /// The default data directory, relative to the server's directory, which stands in for a node's
 /// root.
 const DATA_DIR: &str = "/var/lib/etcd";
+
+/// Only a hung server takes this long to change its state, even on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server. Dropping it kills the process and removes its data.
 pub struct TestEtcd {
@@ -277,8 +281,29 @@ impl TestEtcd {
         servers
     }
 
+    /// Waits until the client port is open or the server has exited. If etcdctl ran earlier, it
+    /// would back off for a second before it reconnects.
+    fn wait_until_listening(&mut self, deadline: Instant) {
+        let address = self.endpoint.rsplit('/').next().unwrap().to_owned();
+        // Entering a network namespace is permanent, so use a separate thread.
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                if let Some(network) = &self.place.network {
+                    network.enter();
+                }
+                while TcpStream::connect(&address).is_err()
+                    && self.is_running()
+                    && Instant::now() < deadline
+                {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+            });
+        });
+    }
+
     fn wait_until_ready(&mut self) {
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + TIMEOUT;
+        self.wait_until_listening(deadline);
         while Instant::now() < deadline && self.is_running() {
             let members = self.etcdctl(&["member", "list"]);
             if members.status.success() {
@@ -361,7 +386,7 @@ impl TestEtcd {
         };
         let before = meta_pages();
         self.client().put(key, value);
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + TIMEOUT;
         while meta_pages() == before {
             assert!(Instant::now() < deadline, "etcd did not commit");
             std::thread::sleep(Duration::from_millis(10));
@@ -383,7 +408,7 @@ impl TestEtcd {
             stat.rsplit_once(')')
                 .is_none_or(|(_, state)| state.trim_start().starts_with('T'))
         };
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + TIMEOUT;
         while name == "-STOP" && !is_stopped() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -418,9 +443,10 @@ impl TestEtcd {
             format!("--initial-cluster={cluster}"),
             "--initial-cluster-state=existing".into(),
         ];
-        let learner = place.start(&of.binaries, of.pki.clone());
+        let mut learner = place.start(&of.binaries, of.pki.clone());
+        let deadline = Instant::now() + TIMEOUT;
+        learner.wait_until_listening(deadline);
         // A learner does not serve the member list, so poll its status instead.
-        let deadline = Instant::now() + Duration::from_secs(20);
         while !learner.etcdctl(&["endpoint", "status"]).status.success() {
             assert!(Instant::now() < deadline, "the learner did not start");
             std::thread::sleep(Duration::from_millis(50));
@@ -431,7 +457,7 @@ impl TestEtcd {
     /// Promotes a learner as soon as it has caught up.
     pub fn promote(&self, learner: &TestEtcd) {
         let (id, _) = learner.client().member_id_and_revision();
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + TIMEOUT;
         while !self
             .etcdctl(&["member", "promote", &format!("{id:x}")])
             .status
@@ -474,7 +500,7 @@ impl TestEtcd {
     pub fn stop(&mut self) {
         let pid = self.child.id().to_string();
         let killed = Command::new("kill").arg(&pid).status();
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + TIMEOUT;
         while killed.is_ok() && Instant::now() < deadline {
             if self.child.try_wait().unwrap().is_some() {
                 return;
