@@ -15,7 +15,7 @@ use test_support::node_trees::owners::ETCD;
 use test_support::pki::Pki;
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::{scaled_timeout, skip};
-use test_support::systemd_machine::SystemdMachine;
+use test_support::systemd_machine::{SystemdMachine, install_program};
 
 const MAX_EXPOSURE_FLAG: &str = "--threshold=20";
 
@@ -243,7 +243,7 @@ fn unit_takes_verified_backups_on_a_k0s_controller() {
     let programs = TempDir::new().unwrap();
     let own = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
     for (program, name) in [(binaries.etcd.as_path(), "etcd"), (own, "etcd-lifeboat")] {
-        std::fs::copy(program, programs.path().join(name)).unwrap();
+        install_program(program, &programs.path().join(name));
     }
     let k0s = programs.path().join("k0s");
     std::fs::write(&k0s, K0S).unwrap();

@@ -184,3 +184,12 @@ fn own_cgroups() -> Vec<PathBuf> {
     hierarchies.extend(root.join("unified").exists().then_some(("unified", "0::")));
     hierarchies.into_iter().map(cgroup).collect()
 }
+
+/// Adds a binary to a machine's programs. Prefers a hard link, because a debug build is large, so
+/// the result must not be modified in place.
+pub fn install_program(program: &Path, destination: &Path) {
+    let program = program.canonicalize().unwrap();
+    if std::fs::hard_link(&program, destination).is_err() {
+        std::fs::copy(program, destination).unwrap();
+    }
+}

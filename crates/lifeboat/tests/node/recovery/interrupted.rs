@@ -12,7 +12,7 @@ use test_support::pki::Pki;
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::skip;
 use test_support::scratch_dir::TestDir;
-use test_support::systemd_machine::SystemdMachine;
+use test_support::systemd_machine::{SystemdMachine, install_program};
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 const HEALTH: &str = "etcdctl --endpoints=http://127.0.0.11:2379 endpoint health";
@@ -137,7 +137,7 @@ impl Machine {
             (binaries.etcdctl.as_path(), "etcdctl"),
             (lifeboat, "etcd-lifeboat"),
         ] {
-            std::fs::copy(program, programs.path().join(name)).unwrap();
+            install_program(program, &programs.path().join(name));
         }
         let mut machine = SystemdMachine::create(&Arc::new(network), programs.path(), &[])?;
         machine.write(

@@ -12,7 +12,7 @@ use test_support::etcd_client::BlockingEtcdClient;
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::skip;
 use test_support::scratch_dir::TestDir;
-use test_support::systemd_machine::SystemdMachine;
+use test_support::systemd_machine::{SystemdMachine, install_program};
 
 pub(crate) const DB: &str = "/var/lib/etcd/member/snap/db";
 pub(crate) const WAL: &str = "/var/lib/etcd/member/wal/0000000000000000-0000000000000000.wal";
@@ -49,10 +49,7 @@ impl Machine {
             (&binaries.etcdctl, "etcdctl"),
             (&lifeboat, "etcd-lifeboat"),
         ] {
-            let (program, place) = (program.canonicalize().unwrap(), programs.path().join(name));
-            if std::fs::hard_link(&program, &place).is_err() {
-                std::fs::copy(program, place).unwrap();
-            }
+            install_program(program, &programs.path().join(name));
         }
         network.enter();
         let mut machine = SystemdMachine::create(&Arc::new(network), programs.path(), &[])?;

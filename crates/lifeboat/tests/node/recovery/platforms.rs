@@ -13,7 +13,7 @@ use test_support::pki::{CertificateAuthority, CertificateSubject, Pki};
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::{scaled_timeout, skip};
 use test_support::scratch_dir::TestDir;
-use test_support::systemd_machine::SystemdMachine;
+use test_support::systemd_machine::{SystemdMachine, install_program};
 
 const SIGNER: &str = "/var/lib/microshift/certs/etcd-signer";
 const BACKUPS: &str = "/var/lib/etcd-auto-backup";
@@ -83,7 +83,7 @@ fn machine() -> Option<(SystemdMachine, TestDir)> {
         (etcdutl.as_path(), "etcdutl"),
         (lifeboat, "etcd-lifeboat"),
     ] {
-        std::fs::copy(program, programs.path().join(name)).unwrap();
+        install_program(program, &programs.path().join(name));
     }
     let machine = SystemdMachine::create(&Arc::new(network), programs.path(), &[])?;
     machine.write("/etc/hosts", b"127.0.0.1 localhost\n");

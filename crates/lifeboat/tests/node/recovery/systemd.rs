@@ -12,7 +12,7 @@ use test_support::pki::{CertificateAuthority, CertificateSubject};
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::{scaled_timeout, skip};
 use test_support::scratch_dir::TestDir;
-use test_support::systemd_machine::SystemdMachine;
+use test_support::systemd_machine::{SystemdMachine, install_program};
 
 const NUMBERS: [usize; 3] = [1, 2, 3];
 const DATA_DIR: &str = "/var/lib/etcd";
@@ -139,7 +139,7 @@ impl Machines {
             (binaries.etcdctl.as_path(), "etcdctl"),
             (lifeboat, "etcd-lifeboat"),
         ] {
-            std::fs::copy(program, programs.path().join(name)).unwrap();
+            install_program(program, &programs.path().join(name));
         }
         let authority = CertificateAuthority::new();
         let mut machines = Vec::new();
