@@ -6,6 +6,7 @@ use serde_json::Value;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 use test_support::etcd_binaries::require_default;
 use test_support::kubernetes::binaries;
 use test_support::kubernetes::cluster::{TestCluster, TestClusterOptions};
@@ -23,6 +24,9 @@ pub(crate) fn other_program() -> PathBuf {
     let other = std::env::var_os("LIFEBOAT_TEST_OTHER_PROGRAM");
     other.map_or_else(|| env!("CARGO_BIN_EXE_etcd-lifeboat").into(), PathBuf::from)
 }
+
+/// An operator that does nothing for this long is idle: its controllers retry within 10 s.
+pub(crate) const IDLE_PERIOD: Duration = Duration::from_secs(12);
 
 /// The operator's listen flag in the installed manifests.
 pub(crate) const METRICS: &str = "--listen=0.0.0.0:8080";
@@ -122,7 +126,8 @@ fn cluster_of(
             .with(IMAGE, image.clone())
             .with(DOCUMENTED_IMAGE, image)
             .with(OTHER_IMAGE, other),
-        etcd_flags: etcd_flags.to_vec(),
+        // Simulated nodes never lose power, and a slow fsync on a busy disk causes elections.
+        etcd_flags: [etcd_flags, &["--unsafe-no-fsync".into()]].concat(),
     });
     let namespace = if openshift.is_some() {
         "openshift-etcd"

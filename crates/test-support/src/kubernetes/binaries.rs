@@ -4,6 +4,7 @@ pub use crate::tools::{HELM, PROVISIONER, STREAMS, require_tool, tool};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 /// Environment variable: a directory with control-plane binaries, as in other projects.
 pub const ASSETS: &str = "KUBEBUILDER_ASSETS";
@@ -90,7 +91,10 @@ pub fn in_dir(dir: &Path, version: KubernetesMinorVersion) -> Option<KubernetesI
 /// Returns the newest available version. Skips the test and returns `None` if there is none.
 #[must_use]
 pub fn require() -> Option<KubernetesInstallation> {
-    let found = VERSIONS.into_iter().find_map(find);
+    // Each search runs the API server to read its version.
+    static NEWEST: LazyLock<Option<KubernetesInstallation>> =
+        LazyLock::new(|| VERSIONS.into_iter().find_map(find));
+    let found = NEWEST.clone();
     if found.is_none() {
         crate::requirement::skip(&format!(
             "Kubernetes is not here: run `cargo xtask kubernetes`, or name a folder with {} in {ASSETS}",

@@ -31,6 +31,8 @@ impl TestCluster {
         kubectl.arg("--kubeconfig").arg(kubeconfig).args(args);
         // kubectl caches API discovery by address, and an earlier cluster may have had this port.
         kubectl.env("KUBECACHEDIR", self.dir().join("kubectl-cache"));
+        // kubectl exits too soon to benefit from frequent garbage collection.
+        kubectl.env("GOGC", "1000");
         let deadline = Instant::now() + READY_WITHIN;
         loop {
             let output = kubectl.output().expect("run kubectl");

@@ -50,6 +50,7 @@ fn operator_converges_when_killed_before_any_write() {
     let Some(cluster) = cluster(2, None) else {
         return;
     };
+    let is_served = |kind| cluster.get(&[kind]).is_some();
     let mut kills = 0;
     let mut asked = false;
     let start = Instant::now();
@@ -70,7 +71,7 @@ fn operator_converges_when_killed_before_any_write() {
                 assert_eq!(status.code(), None, "{}", operator.log());
                 break false;
             }
-            if !asked && get(&cluster, &["backups,etcdbackups"]).is_some() {
+            if !asked && ["backups", "etcdbackups"].into_iter().all(is_served) {
                 backup(&cluster, "own", "{schedule: '@yearly'}");
                 request(&cluster, "once");
                 asked = true;
