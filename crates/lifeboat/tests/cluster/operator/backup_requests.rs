@@ -1,13 +1,12 @@
 //! Tests that on-demand backups and additional schedules work, and that invalid ones are rejected.
 
 use crate::support::cluster::{
-    Operator, OperatorCluster, cluster, condition, degraded, get, stale,
+    IDLE_PERIOD, Operator, OperatorCluster, cluster, condition, degraded, get, stale,
 };
-use crate::support::node::{lifeboat, list, names, pvc, text, told, wait_until};
+use crate::support::node::{lifeboat, list, names, pvc, text, told, wait_until, wait_until_stable};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 use test_support::kubernetes::faults::ClusterFault;
 
 /// Without servers on the nodes.
@@ -539,7 +538,5 @@ fn invalid_specs_are_rejected_with_a_fix() {
     let cron_jobs = get(&cluster, &["-n", cluster.namespace, "cronjobs"]).unwrap();
     assert_eq!(cron_jobs["items"].as_array().unwrap().len(), 0);
     // The operator stays idle until an object changes.
-    let lines = operator.log().lines().count();
-    std::thread::sleep(Duration::from_secs(12));
-    assert_eq!(operator.log().lines().count(), lines, "{}", operator.log());
+    wait_until_stable("the last log line", IDLE_PERIOD, || operator.log());
 }

@@ -6,7 +6,7 @@ use crate::support::cluster::{
     Operator, OperatorCluster, SET, annotate, cluster, condition, edit, get,
 };
 use crate::support::node;
-use crate::support::node::{list, log_file, newest, text, told, wait_until};
+use crate::support::node::{list, log_file, newest, text, told, wait_until, wait_until_stable};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -196,9 +196,10 @@ fn sidecar_follows_edits_and_survives_an_api_server_outage() {
             .count();
         (times == 2).then_some(())
     });
-    let before = newest(&repository);
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(newest(&repository), before);
+    // A backup that was already running may still complete.
+    wait_until_stable("the last backup", Duration::from_secs(5), || {
+        newest(&repository)
+    });
 }
 
 #[test]

@@ -353,7 +353,7 @@ fn crash_while_installing_leader_snapshot_is_read_like_etcd() {
     let mut server = TestEtcd::start_with(&binaries, &options);
     let client = server.client();
     client.put(b"before", b"1");
-    std::thread::sleep(std::time::Duration::from_millis(300));
+    client.force_commit();
     let dir = TempDir::new().unwrap();
     let old = dir.path().join("old");
     server.signal("-STOP");

@@ -46,7 +46,7 @@ fn sigterm_in_mid_run_ends_it_within_five_seconds_and_leaves_nothing() {
     for wait_ms in [0, 200, 500] {
         let mut agent =
             BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
-        wait_until("a run", || names(&repository, "partial").pop());
+        wait_until("a run", || node::partial_bytes(&repository));
         std::thread::sleep(Duration::from_millis(wait_ms));
         assert_eq!(agent.terminate(), Some(0));
         assert_eq!(names(&repository, "partial"), [""; 0]);

@@ -196,6 +196,25 @@ pub(crate) fn wait_within<T>(
     }
 }
 
+/// Waits until `observe` has returned the same value for `period`. Unlike a comparison after a
+/// fixed delay, this tolerates work that finishes late, but still fails if the work recurs.
+pub(crate) fn wait_until_stable<T: PartialEq>(
+    what: &str,
+    period: Duration,
+    mut observe: impl FnMut() -> T,
+) {
+    let (mut last, mut since) = (observe(), Instant::now());
+    wait_within(PATIENCE, period / 10, what, || {
+        let elapsed = since.elapsed();
+        let current = observe();
+        if current != last {
+            (last, since) = (current, Instant::now());
+            return None;
+        }
+        (elapsed >= period).then_some(())
+    });
+}
+
 pub(crate) fn list(repository: &Path) -> Vec<Value> {
     // Before the first run there is none.
     if !repository.exists() {

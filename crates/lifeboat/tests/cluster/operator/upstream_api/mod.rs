@@ -4,11 +4,12 @@
 
 mod legacy_groups;
 
-use crate::support::cluster::{Operator, OperatorCluster, cluster, condition, degraded, get, kept};
+use crate::support::cluster::{
+    IDLE_PERIOD, Operator, OperatorCluster, cluster, condition, degraded, get, kept,
+};
 use crate::support::node;
-use crate::support::node::{told, wait_until};
+use crate::support::node::{told, wait_until, wait_until_stable};
 use serde_json::{Value, json};
-use std::time::Duration;
 use test_support::kubernetes::crd::crd;
 
 /// Returns `EtcdBackup` as openshift/enhancements#2035 reshapes it, with `storage` instead of a
@@ -107,10 +108,7 @@ fn incompatible_etcdbackup_crd_falls_back_to_jobs() {
     });
 
     // The operator does not keep retrying, and reports the problem once.
-    std::thread::sleep(Duration::from_secs(2));
-    let before = writes(&cluster);
-    std::thread::sleep(Duration::from_secs(6));
-    assert_eq!(writes(&cluster), before, "{}", operator.log());
+    wait_until_stable("the last write", IDLE_PERIOD, || writes(&cluster));
     assert_eq!(events(&cluster, "ApiNotSupported"), 1);
     let log = operator.log();
     let lines = log.lines().filter(|line| {
