@@ -7,8 +7,7 @@ use crate::download::file_assembly::{IncomingFile, write_error};
 use crate::download::packs::{get_object, read_packs};
 use crate::encryption::{AgeIdentities, OffsiteDecodeError, decode_object};
 use crate::format::{
-    Manifest, ManifestPack, ObjectLossKind, OffsiteObjectKey, ROOT, SidecarObjectKind, from_hex,
-    sha256_hex,
+    Manifest, ManifestPack, ObjectLossKind, OffsiteObjectKey, ROOT, SidecarObjectKind, sha256_hex,
 };
 use crate::pack_listing::{PackListing, mark_corrupt};
 use crate::store::Store;
@@ -141,7 +140,7 @@ pub fn fetch(
         let path = staged.path(&file.name)?;
         files.push(IncomingFile::create(path, file.bytes)?);
     }
-    let hash_key = UnitHashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
+    let hash_key = UnitHashKey(manifest.hash_key);
     let write_units = |file: usize, unit: u64, bytes: &[u8]| match files.get(file) {
         Some(file) => file.write(unit, bytes),
         None => Ok(()),

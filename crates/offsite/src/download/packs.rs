@@ -26,7 +26,7 @@ pub(crate) type UnitSink<'t> = dyn Fn(usize, u64, &[u8]) -> Result<(), FetchErro
 /// concurrently and can wait for individual packs. If several packs fail, reports the first.
 pub(crate) fn read_packs<F>(
     store: &dyn Store,
-    Manifest { head, extents }: &Manifest,
+    Manifest { head, extents, .. }: &Manifest,
     identities: Option<&AgeIdentities>,
     monitor: &dyn ProgressMonitor,
     sink: &UnitSink<'_>,

@@ -7,8 +7,7 @@ use crate::download::error::{FetchError, check_hash};
 use crate::download::packs::read_packs;
 use crate::encryption::AgeIdentities;
 use crate::format::{
-    ManifestError, ManifestFile, UNIT_BYTES, from_hex, last_backups_of_lost_clusters,
-    without_trailer,
+    ManifestError, ManifestFile, UNIT_BYTES, last_backups_of_lost_clusters, without_trailer,
 };
 use crate::store::{Store, StoreError};
 use crate::upload_state::{UNUSED, UnitHash, UnitHashKey};
@@ -36,7 +35,7 @@ pub fn verify(
 ) -> Result<OffsiteVerifyStats, FetchError> {
     let manifest = load_manifest_and_unmark(store, copy, identities, signer)?;
     let head = &manifest.head;
-    let hash_key = UnitHashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
+    let hash_key = UnitHashKey(manifest.hash_key);
     if head.files.iter().any(|file| file.bytes > MAX_FILE_BYTES) {
         let source = ManifestError::Corrupt("implausible file size".into());
         let name = copy.key.to_string();

@@ -56,6 +56,8 @@ impl ManifestFile {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     pub head: ManifestHeader,
+    /// The decoded `head.hash_key`.
+    pub hash_key: [u8; 32],
     /// The extents of each file, in the order of `head.files`.
     pub extents: Vec<Vec<PackExtent>>,
 }
@@ -125,6 +127,8 @@ impl Manifest {
         if head.key != key.relative_name() {
             return Err(ManifestError::Replayed { written: head.key });
         }
+        let hash_key = from_hex(&head.hash_key)
+            .ok_or_else(|| damaged("invalid hash_key: expected 64 hexadecimal digits"))?;
         for pack in &head.packs {
             let pack_key = OffsiteObjectKey::parse_relative(&pack.key);
             let is_pack = pack_key
@@ -142,7 +146,11 @@ impl Manifest {
         let extents = extents
             .collect::<Result<_, _>>()
             .map_err(|error| damaged(error.0))?;
-        Ok(Manifest { head, extents })
+        Ok(Manifest {
+            head,
+            hash_key,
+            extents,
+        })
     }
 }
 
@@ -246,6 +254,30 @@ mod tests {
         }
         let replayed = Manifest::decode(&whole, &key(412)).unwrap_err();
         assert!(matches!(replayed, ManifestError::Replayed { .. }));
+    }
+
+    #[test]
+    fn malformed_hash_key_is_reported_as_corruption() {
+        for hash_key in [
+            String::new(),
+            "00".repeat(31),
+            "00".repeat(33),
+            "zz".repeat(32),
+        ] {
+            let head = ManifestHeader {
+                hash_key,
+                files: Vec::new(),
+                ..head()
+            };
+            let written = Manifest::encode(head, &[], &signer(1)).unwrap();
+            let error = Manifest::decode(&written, &key(411))
+                .unwrap_err()
+                .to_string();
+            assert!(
+                error.starts_with("corrupt manifest: invalid hash_key"),
+                "{error}"
+            );
+        }
     }
 
     #[test]
