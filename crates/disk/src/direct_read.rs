@@ -18,11 +18,11 @@ use std::path::Path;
 /// O_DIRECT requires aligned addresses, offsets and lengths. This value suits all filesystems.
 const ALIGNMENT: usize = 4096;
 /// The maximum size of a single read.
-pub(crate) const BUFFER_BYTES: usize = 1 << 20;
+pub const BUFFER_BYTES: usize = 1 << 20;
 /// The `statfs` magic number of btrfs.
 pub const BTRFS_SUPER_MAGIC: i64 = 0x9123_683e;
 
-/// A file that is read from the disk instead of the page cache. It must already be synced.
+/// A file that is read from the disk instead of the page cache.
 pub struct UncachedFile {
     file: File,
     pub size_bytes: u64,
@@ -31,7 +31,7 @@ pub struct UncachedFile {
 }
 
 impl UncachedFile {
-    /// Opens the file with O_DIRECT or, if that is unsupported, evicts it from the page cache.
+    /// Opens a synced file with O_DIRECT or, if that is unsupported, evicts it from the page cache.
     pub fn open(path: &Path) -> Result<Self, FileOpenError> {
         let cached = RegularFile::open(path)?;
         let size_bytes = cached.size_bytes();
@@ -62,6 +62,18 @@ impl UncachedFile {
         Ok(opened)
     }
 
+    /// Opens a file that is still being written. The kernel writes a range to the disk before it
+    /// serves a direct read of it. Returns `None` if reads might come from the page cache.
+    #[must_use]
+    pub fn open_unsynced(path: &Path) -> Option<Self> {
+        if !is_always_direct(&RegularFile::open(path).ok()?.into_file()) {
+            return None;
+        }
+        Self::open(path)
+            .ok()
+            .filter(|file| file.mode == ReadBack::Direct)
+    }
+
     /// Returns a buffered sequential reader.
     #[must_use]
     pub fn into_reader(self) -> impl io::Read {
@@ -69,7 +81,7 @@ impl UncachedFile {
     }
 
     /// Reads up to `BUFFER_BYTES` and passes the bytes to `visit` without copying.
-    pub(crate) fn with_chunk<T>(
+    pub fn with_chunk<T>(
         &self,
         bytes: usize,
         offset: u64,

@@ -202,15 +202,16 @@ pub fn find_corrupt_blocks_in(
     corrupt
 }
 
-/// Returns whether all blocks were checked and are intact. Uses large reads on a single thread,
-/// which suits files that bypass the page cache.
+/// Returns whether all blocks from `first` on were checked and are intact. Uses large reads on a
+/// single thread, which suits files that bypass the page cache.
 pub(crate) fn all_blocks_intact(
+    first: usize,
     file: &dyn ReadAt,
     hashes: &BlockHashes<'_>,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> bool {
     let mut is_stopped = false;
-    let damaged = find_corrupt_blocks_in(0..hashes.len(), file, hashes, 1, &mut |bytes| {
+    let damaged = find_corrupt_blocks_in(first..hashes.len(), file, hashes, 1, &mut |bytes| {
         let next = progress(bytes);
         is_stopped = next.is_break();
         next

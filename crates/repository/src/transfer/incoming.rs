@@ -5,7 +5,7 @@ use crate::directory::file_names::{METADATA_FILE, snapshot_file};
 use crate::directory::parse_backup_time;
 use crate::directory::{FilesystemSpace, Repository, RepositoryError, StagingDir};
 use crate::verify::report::VerifyReport;
-use crate::verify::snapshot::verify_new;
+use crate::verify::snapshot::{EarlyChecks, verify_new};
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use policy::metadata::BackupMetadata;
@@ -71,10 +71,19 @@ impl IncomingBackup {
     /// Verifies the backup and publishes it if it is intact. Corruption is not an error; it is in
     /// the report.
     pub fn verify_and_publish(
-        mut self,
+        self,
         monitor: &dyn ProgressMonitor,
     ) -> Result<(PathBuf, VerifyReport), TransferError> {
-        let report = verify_new(self.staging.dir(), monitor)?;
+        self.verify_rest_and_publish(EarlyChecks::default(), monitor)
+    }
+
+    /// Like [`Self::verify_and_publish`], but does not repeat the checks in `early`.
+    pub fn verify_rest_and_publish(
+        mut self,
+        early: EarlyChecks,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<(PathBuf, VerifyReport), TransferError> {
+        let report = verify_new(self.staging.dir(), early, monitor)?;
         let target = self.staging.final_path().to_path_buf();
         if report.ok {
             if let Some(dir) = target.parent().filter(|_| !self.staging.is_in_repository()) {

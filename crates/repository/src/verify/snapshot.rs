@@ -10,6 +10,7 @@ use crate::verify::checksums::{
 };
 use crate::verify::extract_snapshot::open_snapshot;
 use crate::verify::hashkv_comparison::{self, HashKvComparison};
+use crate::verify::read_back::ReadBackBlocks;
 use crate::verify::report::{SnapshotDetails, VerifyCheck, VerifyReport, snapshot_metadata};
 use disk::direct_read::UncachedFile;
 use disk::progress::{ProgressMonitor, run_concurrently};
@@ -82,20 +83,59 @@ pub fn verify(
 /// read from the disk, and pages and records from the page cache.
 pub(crate) fn verify_new(
     dir: &Path,
+    early: EarlyChecks,
     monitor: &dyn ProgressMonitor,
 ) -> Result<VerifyReport, VerifyError> {
     let options = VerifyOptions {
         level: VerifyLevel::Content,
         trailer_optional: false,
     };
-    Ok(Verification::run(dir, &options, FileAge::New, monitor)?.report())
+    Ok(Verification::run(dir, &options, FileAge::New(Box::new(early)), monitor)?.report())
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The checks that already ran while a snapshot was being received. Verification evaluates their
+/// results and runs whatever is missing.
+#[derive(Default)]
+pub struct EarlyChecks {
+    pub blocks: ReadBackBlocks,
+    pub database: Option<DatabaseCheck>,
+}
+
+/// The result of checking a database's pages and records.
+#[derive(Default)]
+pub struct DatabaseCheck {
+    checked: Option<CheckReport>,
+    checks: Vec<VerifyCheck>,
+}
+
+impl DatabaseCheck {
+    /// Checks a file up to `level`. Its trailer is not read, so it can be written later.
+    pub fn run(
+        file: &dyn ReadAt,
+        file_bytes: u64,
+        level: VerifyLevel,
+        monitor: &dyn ProgressMonitor,
+    ) -> Self {
+        let (data_bytes, origin) = database_in(file_bytes);
+        let data = LengthLimitedFile::new(file, data_bytes);
+        let mut checks = Vec::new();
+        let checked = check_database(&data, origin, level, monitor, &mut checks);
+        DatabaseCheck { checked, checks }
+    }
+}
+
+/// Returns the size and kind of the database in a file of this size.
+fn database_in(file_bytes: u64) -> (u64, DatabaseFileKind) {
+    match SnapshotTrailer::from_file_size(file_bytes) {
+        SnapshotTrailer::Present { data_bytes } => (data_bytes, DatabaseFileKind::Snapshot),
+        _ => (file_bytes, DatabaseFileKind::Database),
+    }
+}
+
 enum FileAge {
     Any,
     /// The file is in the page cache. Evicting and rereading it would take longer than all checks.
-    New,
+    New(Box<EarlyChecks>),
 }
 
 /// Verifies a backup directory or a file, and compares it with a live member.
@@ -146,21 +186,20 @@ impl Verification {
         };
         // The page cache can hide corruption on the disk.
         let evict = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap_or(());
-        let on_disk = (age == FileAge::New).then(|| UncachedFile::open(&path));
-        let on_disk = on_disk.transpose()?;
+        let (on_disk, EarlyChecks { blocks, database }) = match age {
+            FileAge::New(early) => (Some(UncachedFile::open(&path)?), *early),
+            FileAge::Any => (None, EarlyChecks::default()),
+        };
         if given_dir && on_disk.is_none() {
             evict();
         }
         let trailer = SnapshotTrailer::from_file_size(file.size_bytes());
-        let (data_bytes, origin) = match trailer {
-            SnapshotTrailer::Present { data_bytes } => (data_bytes, DatabaseFileKind::Snapshot),
-            _ => (file.size_bytes(), DatabaseFileKind::Database),
-        };
+        let (data_bytes, _) = database_in(file.size_bytes());
         let dir = path.parent().filter(|_| given_dir);
         let check_bytes = |progress: &mut dyn FnMut(u64) -> ControlFlow<()>| {
             let on_disk = on_disk;
             let are_intact = |hashes: &block_hashes::BlockHashes<'_>| match &on_disk {
-                Some(on_disk) => block_hashes::all_blocks_intact(on_disk, hashes, progress),
+                Some(on_disk) => blocks.is_file_intact(on_disk, hashes, progress),
                 None => matches!(
                     block_hashes::first_difference(&file, hashes, progress),
                     Ok(None)
@@ -172,17 +211,19 @@ impl Verification {
                 check_trailer(bytes, trailer, options.trailer_optional, progress)
             })
         };
-        let mut db_checks = Vec::new();
-        let (mut check, checked) = if options.level >= VerifyLevel::Structure {
-            let data = LengthLimitedFile::new(&file, data_bytes);
+        let (mut check, database) = if options.level >= VerifyLevel::Structure {
             let checking = |monitor: &dyn ProgressMonitor| {
-                check_database(&data, origin, options, monitor, &mut db_checks)
+                database.unwrap_or_else(|| {
+                    DatabaseCheck::run(&file, file.size_bytes(), options.level, monitor)
+                })
             };
             run_concurrently(monitor, check_bytes, checking)
         } else {
             monitor.step(TRAILER, data_bytes);
-            (check_bytes(&mut |bytes| monitor.advance(bytes)), None)
+            let check = check_bytes(&mut |bytes| monitor.advance(bytes));
+            (check, DatabaseCheck::default())
         };
+        let checked = database.checked;
         let (mut files_check, mut backup) = (None, None);
         if let Some(dir) = dir {
             if check.ok == Some(false) {
@@ -198,7 +239,7 @@ impl Verification {
             compare_with_metadata(&backup.record.snapshot, &found, check);
         }
         let mut checks = vec![check];
-        checks.extend(files_check.into_iter().chain(db_checks));
+        checks.extend(files_check.into_iter().chain(database.checks));
         Ok(Verification {
             path,
             data_bytes,
@@ -403,12 +444,12 @@ const NO_KEYS: &str = "the snapshot contains no keys. Data written through the l
 fn check_database(
     data: &LengthLimitedFile<'_>,
     origin: DatabaseFileKind,
-    options: &VerifyOptions,
+    level: VerifyLevel,
     monitor: &dyn ProgressMonitor,
     checks: &mut Vec<VerifyCheck>,
 ) -> Option<CheckReport> {
     let start = Instant::now();
-    let wants_content = options.level >= VerifyLevel::Content;
+    let wants_content = level >= VerifyLevel::Content;
     let total_bytes = etcd_file::ReadAt::size_bytes(data).unwrap_or_default();
     monitor.step(STRUCTURE, total_bytes);
     let checked = match etcd_file::check::check(data, origin, &scratch_file::create, &mut |bytes| {
