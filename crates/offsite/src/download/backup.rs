@@ -19,6 +19,7 @@ use repository::directory::{Repository, block_hashes};
 use repository::logbook::file;
 use repository::transfer::{IncomingBackup, select_backup};
 use repository::verify::report::VerifyReport;
+use repository::verify::snapshot::EarlyChecks;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -145,6 +146,7 @@ pub fn fetch(
         Some(file) => file.write(unit, bytes),
         None => Ok(()),
     };
+    let mut early = EarlyChecks::default();
     let sha256 = read_packs(
         store,
         &manifest,
@@ -156,7 +158,14 @@ pub fn fetch(
             for ((incoming, file), extents) in files.iter().zip(&head.files).zip(&manifest.extents)
             {
                 let is_snapshot = staged.is_snapshot(&file.name);
-                let downloaded = incoming.finish(hash_key, extents, is_snapshot, progress)?;
+                let downloaded = if is_snapshot {
+                    let (hashes, checks) =
+                        incoming.finish_snapshot(hash_key, extents, progress, monitor)?;
+                    early = checks;
+                    hashes
+                } else {
+                    incoming.finish(hash_key, extents, progress)?
+                };
                 check_hash(&file.name, &downloaded.hash, &file.hash)?;
                 // Only a snapshot may differ, because its unused pages are downloaded as zeros.
                 if !is_snapshot {
@@ -185,7 +194,7 @@ pub fn fetch(
         durable_file::write(&path, head.logbook.as_bytes()).map_err(write_error(&path))?;
     }
     staged.write_metadata()?;
-    Ok(staged.verify_and_publish(monitor)?)
+    Ok(staged.verify_rest_and_publish(early, monitor)?)
 }
 
 /// Checks that all packs exist, to avoid downloading gigabytes in vain.

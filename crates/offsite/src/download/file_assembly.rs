@@ -1,26 +1,34 @@
 //! Writes a file whose pieces arrive in any order, and concurrently hashes it from the start.
+//!
+//! A snapshot is also verified as early as possible. It is read back from the disk during the
+//! download, and its pages and records are checked while hashing and reading back catch up.
 
 use crate::download::error::FetchError;
 use crate::download::packs::PackProgress;
 use crate::format::{PackExtent, UNIT_BYTES, without_trailer};
 use crate::upload_state::{UNUSED, UnitHashKey};
 use disk::durable_file;
-use repository::directory::block_hashes;
+use disk::progress::{ProgressMonitor, run_concurrently};
+use etcd_file::ProgressCallback;
+use repository::directory::block_hashes::BlockHasher;
+use repository::verify::read_back::ReadBackBlocks;
+use repository::verify::snapshot::{DatabaseCheck, EarlyChecks, VerifyLevel};
 use ring::digest::{Context, SHA256};
 use std::fs::File;
 use std::io;
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use text::display::hex;
 
 /// Frequent syncs keep the disk responsive for other processes.
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
-/// How many units are hashed at once.
-const PIECE_UNITS: u64 = 16;
-/// One piece is read while others are hashed.
-const MAX_PIECES_IN_FLIGHT: usize = 8;
+/// How much is hashed at once. A multiple of the unit size.
+const CHUNK_BYTES: usize = 256 << 10;
+/// One chunk is read while others are hashed.
+const MAX_CHUNKS_IN_FLIGHT: usize = 8;
 
 pub(crate) struct IncomingFile {
     path: PathBuf,
@@ -68,99 +76,186 @@ impl IncomingFile {
         Ok(())
     }
 
-    /// Hashes the file as its data arrives, and appends the SHA-256 trailer to a snapshot.
-    /// Verification later compares the data on disk with these hashes.
+    /// Waits for a file other than the snapshot, and hashes and syncs it.
     pub(crate) fn finish(
         &self,
         hash_key: UnitHashKey,
         extents: &[PackExtent],
+        packs: &mut PackProgress<'_>,
+    ) -> Result<DownloadedFileHashes, FetchError> {
+        announce_prefix(extents, packs, [])?;
+        self.hash_and_sync(hash_key, extents, false, |_| packs.report_progress(0))
+    }
+
+    /// Hashes and checks a snapshot as its data arrives, appends its SHA-256 trailer and syncs it.
+    pub(crate) fn finish_snapshot(
+        &self,
+        hash_key: UnitHashKey,
+        extents: &[PackExtent],
+        packs: &mut PackProgress<'_>,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<(DownloadedFileHashes, EarlyChecks), FetchError> {
+        let (to_hasher, mut prefix) = CompletePrefix::channel();
+        let hash = move |progress: ProgressCallback<'_>| {
+            self.hash_and_sync(hash_key, extents, true, |end| {
+                let waited = prefix.wait_for(end, progress);
+                waited.continue_value().ok_or(FetchError::Interrupted)
+            })
+        };
+        let (to_reader, mut prefix) = CompletePrefix::channel();
+        let read_back = move |progress: ProgressCallback<'_>| {
+            let data_bytes = without_trailer(self.bytes, true);
+            ReadBackBlocks::read(&self.path, data_bytes, |end| prefix.wait_for(end, progress))
+        };
+        let check_database = |monitor: &dyn ProgressMonitor| {
+            // Pages are checked in tree order, which needs the whole file.
+            announce_prefix(extents, packs, [to_hasher, to_reader])?;
+            let check = DatabaseCheck::run(&self.file, self.bytes, VerifyLevel::Content, monitor);
+            Ok::<_, FetchError>(check)
+        };
+        let (hashes, (blocks, database)) = run_concurrently(monitor, hash, |monitor| {
+            run_concurrently(monitor, read_back, check_database)
+        });
+        // A failed download interrupts hashing, so its error comes first.
+        let database = Some(database?);
+        packs.report_progress(0)?;
+        Ok((hashes?, EarlyChecks { blocks, database }))
+    }
+
+    /// Hashes the file from the page cache. Verification compares the data on disk with these
+    /// hashes. `wait_for` returns once all bytes before the given offset are written.
+    fn hash_and_sync(
+        &self,
+        hash_key: UnitHashKey,
+        extents: &[PackExtent],
         is_snapshot: bool,
-        progress: &mut PackProgress<'_>,
+        mut wait_for: impl FnMut(u64) -> Result<(), FetchError>,
     ) -> Result<DownloadedFileHashes, FetchError> {
         let io_error = write_error(&self.path);
         let data_bytes = without_trailer(self.bytes, is_snapshot);
-        let mut sha256 = Context::new(&SHA256);
-        // SHA-256 takes as long as the other hashes together, and cannot be parallelized.
-        let mut hashers = std::thread::scope(|scope| {
-            let (piece_tx, piece_rx) = mpsc::channel();
+        let (mut units, mut blocks) = (blake3::Hasher::new(), BlockHasher::default());
+        let mut stored = stored_units(extents);
+        // SHA-256 takes longer than the other hashes together and cannot be parallelized, so its
+        // thread does nothing else.
+        let mut sha256 = std::thread::scope(|scope| {
+            let (chunk_tx, chunks) = mpsc::channel();
             let (buffer_tx, buffers) = mpsc::channel();
-            for _ in 0..MAX_PIECES_IN_FLIGHT {
+            for _ in 0..MAX_CHUNKS_IN_FLIGHT {
                 // Cannot fail: the receiver is in scope.
-                let _ = buffer_tx.send(vec![0; PIECE_UNITS as usize * UNIT_BYTES]);
+                let _ = buffer_tx.send(Vec::new());
             }
-            let hashers =
-                scope.spawn(move || SecondaryHashers::hash_pieces(hash_key, &piece_rx, &buffer_tx));
-            for piece in pieces(extents, data_bytes.div_ceil(UNIT_BYTES as u64)) {
-                if let Some(pack) = piece.pack {
-                    progress.wait_for(pack as usize)?;
-                }
-                let start = piece.start * UNIT_BYTES as u64;
-                let length = (data_bytes - start).min(piece.units * UNIT_BYTES as u64);
-                let mut buffer = buffers.recv().map_err(|_| FetchError::Interrupted)?;
-                buffer.resize(length as usize, 0);
+            let sha256 = scope.spawn(move || sha256_of_chunks(&chunks, &buffer_tx));
+            for start in (0..data_bytes).step_by(CHUNK_BYTES) {
+                let end = data_bytes.min(start + CHUNK_BYTES as u64);
+                wait_for(end)?;
+                let mut chunk = buffers.recv().map_err(|_| FetchError::Interrupted)?;
+                chunk.resize((end - start) as usize, 0);
                 self.file
-                    .read_exact_at(&mut buffer, start)
+                    .read_exact_at(&mut chunk, start)
                     .map_err(&io_error)?;
-                sha256.update(&buffer);
-                let is_stored = piece.pack.is_some();
-                let sent = piece_tx.send(HashedPiece { buffer, is_stored });
-                sent.map_err(|_| FetchError::Interrupted)?;
-                progress.report_progress(0)?;
+                blocks.update(&chunk);
+                for (unit, is_stored) in chunk.chunks(UNIT_BYTES).zip(&mut stored) {
+                    let hash = if is_stored {
+                        hash_key.hash(unit)
+                    } else {
+                        UNUSED
+                    };
+                    units.update(&hash);
+                }
+                chunk_tx.send(chunk).map_err(|_| FetchError::Interrupted)?;
             }
-            drop(piece_tx);
-            hashers.join().map_err(|_| FetchError::Interrupted)
+            drop(chunk_tx);
+            sha256.join().map_err(|_| FetchError::Interrupted)
         })?;
+        wait_for(WHOLE_FILE)?;
         if data_bytes < self.bytes {
             let trailer = sha256.clone().finish();
             durable_file::write_at(&self.file, trailer.as_ref(), data_bytes).map_err(&io_error)?;
             sha256.update(trailer.as_ref());
-            hashers.blocks.update(trailer.as_ref());
-            hashers.units.update(&UNUSED);
+            blocks.update(trailer.as_ref());
+            units.update(&UNUSED);
         }
         durable_file::sync(&self.file).map_err(&io_error)?;
         Ok(DownloadedFileHashes {
-            hash: hashers.units.finalize().to_hex().to_string(),
+            hash: units.finalize().to_hex().to_string(),
             sha256: hex(sha256.finish().as_ref()),
-            blocks: is_snapshot.then(|| hashers.blocks.finish()),
+            blocks: is_snapshot.then(|| blocks.finish()),
         })
     }
 }
 
-/// A piece that SHA-256 has already processed.
-struct HashedPiece {
-    buffer: Vec<u8>,
-    is_stored: bool,
+/// Hashes all received chunks, and sends their buffers back for reuse.
+fn sha256_of_chunks(chunks: &Receiver<Vec<u8>>, buffer_tx: &Sender<Vec<u8>>) -> Context {
+    let mut sha256 = Context::new(&SHA256);
+    for chunk in chunks {
+        sha256.update(&chunk);
+        // The receiver is gone after an error.
+        let _ = buffer_tx.send(chunk);
+    }
+    sha256
 }
 
-/// The hashers other than SHA-256.
-#[derive(Default)]
-struct SecondaryHashers {
-    units: blake3::Hasher,
-    blocks: block_hashes::BlockHasher,
+/// Yields, for each unit of a file, whether a pack stores it.
+fn stored_units(extents: &[PackExtent]) -> impl Iterator<Item = bool> {
+    let mut extents = extents.iter().peekable();
+    (0_u64..).map(move |unit| {
+        extents.next_if(|extent| extent.start + extent.units <= unit);
+        extents.peek().is_some_and(|extent| extent.start <= unit)
+    })
 }
 
-impl SecondaryHashers {
-    /// Hashes all received pieces, and sends their buffers back for reuse.
-    fn hash_pieces(
-        hash_key: UnitHashKey,
-        pieces: &Receiver<HashedPiece>,
-        buffer_tx: &Sender<Vec<u8>>,
-    ) -> Self {
-        let mut hashers = SecondaryHashers::default();
-        for HashedPiece { buffer, is_stored } in pieces {
-            hashers.blocks.update(&buffer);
-            for unit in buffer.chunks(UNIT_BYTES) {
-                let hash = if is_stored {
-                    hash_key.hash(unit)
-                } else {
-                    UNUSED
-                };
-                hashers.units.update(&hash);
-            }
-            // The receiver may be gone after the last piece.
-            let _ = buffer_tx.send(buffer);
+/// The length of the complete prefix once all of a file's packs are written.
+const WHOLE_FILE: u64 = u64::MAX;
+
+/// Waits for all packs of a file, and tells `followers` whenever its complete prefix has grown.
+/// Drops the senders, so that the followers stop if the download fails.
+fn announce_prefix<const N: usize>(
+    extents: &[PackExtent],
+    packs: &mut PackProgress<'_>,
+    followers: [Sender<u64>; N],
+) -> Result<(), FetchError> {
+    let announce = |bytes| {
+        for follower in &followers {
+            // A follower may have finished already.
+            let _ = follower.send(bytes);
         }
-        hashers
+    };
+    for extent in extents {
+        if packs.is_pending(extent.pack as usize) {
+            announce(extent.start * UNIT_BYTES as u64);
+            packs.wait_for(extent.pack as usize)?;
+        }
+    }
+    announce(WHOLE_FILE);
+    Ok(())
+}
+
+/// Tracks, on another thread, how many of a file's leading bytes are written.
+struct CompletePrefix {
+    bytes: u64,
+    updates: Receiver<u64>,
+}
+
+impl CompletePrefix {
+    fn channel() -> (Sender<u64>, Self) {
+        let (sender, updates) = mpsc::channel();
+        (sender, CompletePrefix { bytes: 0, updates })
+    }
+
+    /// Waits until the first `bytes` are written. Breaks if the download failed or was canceled.
+    fn wait_for(&mut self, bytes: u64, progress: ProgressCallback<'_>) -> ControlFlow<()> {
+        while self.bytes < WHOLE_FILE {
+            // Read all updates, so that a follower that lags behind notices a failure at once.
+            let update = match self.updates.try_recv() {
+                Err(TryRecvError::Empty) if self.bytes >= bytes => break,
+                update => update.or_else(|_| self.updates.recv()),
+            };
+            let Ok(update) = update else {
+                return ControlFlow::Break(());
+            };
+            self.bytes = update;
+        }
+        progress(0)
     }
 }
 
@@ -169,36 +264,4 @@ pub(crate) fn write_error(path: &Path) -> impl Fn(io::Error) -> FetchError {
         path: path.into(),
         source,
     }
-}
-
-/// Consecutive units of a file.
-struct Piece {
-    start: u64,
-    units: u64,
-    /// `None` if the units are not stored.
-    pack: Option<u32>,
-}
-
-/// Splits a file into pieces, in order.
-fn pieces(extents: &[PackExtent], units: u64) -> impl Iterator<Item = Piece> {
-    let mut next = 0;
-    let runs = extents.iter().flat_map(move |extent| {
-        let previous_end = next;
-        next = extent.start + extent.units;
-        [
-            (previous_end..extent.start, None),
-            (extent.start..next, Some(extent.pack)),
-        ]
-    });
-    let stored = extents.last().map_or(0, |last| last.start + last.units);
-    let runs = runs.chain([(stored..units, None)]);
-    runs.flat_map(move |(run, pack)| {
-        let end = run.end.min(units);
-        let starts = (run.start..end).step_by(PIECE_UNITS as usize);
-        starts.map(move |start| Piece {
-            start,
-            units: PIECE_UNITS.min(end - start),
-            pack,
-        })
-    })
 }

@@ -10,6 +10,7 @@ use crate::store::{Store, StoreError};
 use bytes::Bytes;
 use disk::progress::ProgressMonitor;
 use std::io::Read;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
 
@@ -39,6 +40,10 @@ pub(crate) fn read_packs<F>(
     let file_extents = sorted_extents(extents);
     let largest = head.packs.iter().map(|pack| pack.bytes).max();
     let readers = MAX_PACK_BYTES / largest.unwrap_or_default().max(1);
+    // Unpack one pack per CPU at a time. More would starve the snapshot's SHA-256, which would then
+    // finish long after the download, on a single CPU.
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpu_slots: &[Mutex<()>] = &(0..cpus).map(|_| Mutex::new(())).collect::<Vec<_>>();
     let next = AtomicUsize::new(0);
     let (sender, results) = mpsc::channel();
     std::thread::scope(|scope| {
@@ -50,13 +55,11 @@ pub(crate) fn read_packs<F>(
                     let Some(pack) = head.packs.get(index) else {
                         break;
                     };
-                    let read = read_pack(
-                        store,
-                        pack,
-                        identities,
-                        extents_in_pack(file_extents, index),
-                        sink,
-                    );
+                    let read = download_pack(store, pack).and_then(|object| {
+                        let _slot = cpu_slots.get(index % cpus).map(Mutex::lock);
+                        let extents = extents_in_pack(file_extents, index);
+                        unpack(&object, pack, identities, extents, sink)
+                    });
                     if read.is_err() {
                         next.store(head.packs.len(), Ordering::Relaxed);
                     }
@@ -91,9 +94,13 @@ pub(crate) struct PackProgress<'a> {
 }
 
 impl PackProgress<'_> {
+    pub(crate) fn is_pending(&self, index: usize) -> bool {
+        self.is_done.get(index) == Some(&false)
+    }
+
     /// Waits until all units of a pack have been delivered.
     pub(crate) fn wait_for(&mut self, index: usize) -> Result<(), FetchError> {
-        while self.is_done.get(index) == Some(&false) {
+        while self.is_pending(index) {
             let Ok((index, read)) = self.results.recv() else {
                 // A reader panicked; the scope propagates the panic.
                 return Err(FetchError::Interrupted);
@@ -158,15 +165,8 @@ fn extents_in_pack(file_extents: &[FileExtent], index: usize) -> &[FileExtent] {
         .unwrap_or_default()
 }
 
-fn read_pack(
-    store: &dyn Store,
-    pack: &ManifestPack,
-    identities: Option<&AgeIdentities>,
-    file_extents: &[FileExtent],
-    sink: &UnitSink<'_>,
-) -> Result<(), FetchError> {
-    /// How many units are decompressed at once.
-    const BUFFER_UNITS: u64 = 16;
+/// Downloads a pack and checks its SHA-256.
+fn download_pack(store: &dyn Store, pack: &ManifestPack) -> Result<Bytes, FetchError> {
     let name = format!("{ROOT}/{}", pack.key);
     let mut object = get_object(store, &name, MAX_PACK_BYTES)?;
     let mut actual = sha256_hex(&object);
@@ -184,12 +184,24 @@ fn read_pack(
             expected: pack.sha256.clone(),
         });
     }
+    Ok(object)
+}
+
+fn unpack(
+    object: &[u8],
+    pack: &ManifestPack,
+    identities: Option<&AgeIdentities>,
+    file_extents: &[FileExtent],
+    sink: &UnitSink<'_>,
+) -> Result<(), FetchError> {
+    /// How many units are decompressed at once. This is one zstd frame.
+    const BUFFER_UNITS: u64 = 64;
     let open_error = |source| FetchError::Open {
-        name: name.clone(),
+        name: format!("{ROOT}/{}", pack.key),
         source,
     };
     let is_encrypted = OffsiteObjectKey::parse_relative(&pack.key).is_some_and(|key| key.encrypted);
-    let mut content = decode_object(&object, is_encrypted, identities).map_err(open_error)?;
+    let mut content = decode_object(object, is_encrypted, identities).map_err(open_error)?;
     let corrupt = |problem: &str| open_error(OffsiteDecodeError::Damaged(problem.into()));
     let mut read = |units: u64, buffer: &mut Vec<u8>| {
         buffer.resize(units as usize * UNIT_BYTES, 0);

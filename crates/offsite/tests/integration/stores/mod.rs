@@ -5,6 +5,7 @@ mod azure;
 mod broken;
 mod cost;
 mod credentials;
+mod download;
 mod faults;
 mod google;
 mod healing;
