@@ -213,7 +213,9 @@ impl UploadTools {
     }
 
     fn bring_back(&self, runs: usize) -> Result<()> {
-        println!("\n| restore | time | CPU | memory |\n|---|---|---|---|");
+        let size_mib = std::fs::metadata(self.path("snapshot.db"))?.len() >> 20;
+        println!("\n| restore of {size_mib} MiB | time | range | ratio | CPU | memory |");
+        println!("|---|---|---|---|---|---|");
         let mut all = [const { Vec::new() }; 4];
         for _ in 0..runs {
             let back = self.path("back");
@@ -225,7 +227,7 @@ impl UploadTools {
                 .arg(&back);
             let mut restic = self.restic();
             restic.args(["restore", "latest", "--target"]).arg(&back);
-            // Also reads back what it has written.
+            // Also rereads what it has written, although from the page cache.
             let mut verified = self.restic();
             verified.args(["restore", "latest", "--verify", "--target"]);
             verified.arg(back.join("verified"));
@@ -233,31 +235,49 @@ impl UploadTools {
             zstd.args(["-d", "-q", "-o"])
                 .arg(back.join("whole.db"))
                 .arg(self.path("packed/snapshot.zst"));
-            let commands = [&mut fetch, &mut verified, &mut restic, &mut zstd];
+            let commands = [&mut verified, &mut fetch, &mut restic, &mut zstd];
             for (all, command) in all.iter_mut().zip(commands) {
                 std::fs::create_dir(&back)?;
-                // Only `offsite fetch` syncs, and it must not pay for the other tools' unflushed
-                // writes.
-                output(&mut Command::new("sync"))?;
-                all.push(measure(command)?);
+                all.push(measure_with_sync(command)?);
                 std::fs::remove_dir_all(&back)?;
             }
         }
         let names = [
-            "`offsite fetch`, verified",
             "`restic restore --verify`",
+            "`offsite fetch`",
             "`restic restore`",
             "`zstd -d`",
         ];
+        let [baseline, ..] = &all;
+        let baseline_s = median(baseline).wall_s;
         for (name, all) in names.iter().zip(&all) {
             let cost = median(all);
+            let times = || all.iter().map(|cost| cost.wall_s);
             println!(
-                "| {name} | {:.1} s | {:.1} s | {:.0} MiB |",
-                cost.wall_s, cost.cpu_s, cost.peak_mib
+                "| {name} + `sync` | {:.1} s | {:.1} to {:.1} s | {:.2}× | {:.1} s | {:.0} MiB |",
+                cost.wall_s,
+                times().fold(f64::INFINITY, f64::min),
+                times().fold(0.0, f64::max),
+                cost.wall_s / baseline_s,
+                cost.cpu_s,
+                cost.peak_mib
             );
         }
         Ok(())
     }
+}
+
+/// Measures a command until its output is durable. Only `offsite fetch` syncs by itself.
+fn measure_with_sync(command: &mut Command) -> Result<Cost> {
+    // The command must not pay for earlier writes.
+    output(&mut Command::new("sync"))?;
+    let cost = measure(command)?;
+    let sync = measure(&mut Command::new("sync"))?;
+    Ok(Cost {
+        wall_s: cost.wall_s + sync.wall_s,
+        cpu_s: cost.cpu_s + sync.cpu_s,
+        ..cost
+    })
 }
 
 /// Measures what a command adds to a directory, in which each file is one stored object.

@@ -14,8 +14,9 @@ pub(super) struct Programs {
 
 /// Provides etcd, and builds a release binary unless `program` is given.
 pub(super) fn provide(program: Option<&Path>) -> Result<Programs> {
-    let missing = etcd::provide();
-    let Some(binaries) = find(EtcdMinorVersion(3, 6)) else {
+    let version = EtcdMinorVersion(3, 6);
+    let missing = find(version).map_or_else(etcd::provide, |_| Vec::new());
+    let Some(binaries) = find(version) else {
         bail!("{}", missing.join("\n"));
     };
     Ok(Programs {
