@@ -5,7 +5,7 @@ use crate::download::backup::load_manifest_and_unmark;
 use crate::download::error::{FetchError, check_hash};
 use crate::download::packs::read_packs;
 use crate::encryption::AgeIdentities;
-use crate::format::{ManifestError, ManifestFile, UNIT_BYTES, from_hex, without_trailer};
+use crate::format::{ManifestError, ManifestFile, UNIT_BYTES, without_trailer};
 use crate::store::Store;
 use crate::upload_state::{UNUSED, UnitHash, UnitHashKey};
 use disk::progress::ProgressMonitor;
@@ -30,7 +30,7 @@ pub fn verify(
 ) -> Result<OffsiteVerifyStats, FetchError> {
     let manifest = load_manifest_and_unmark(store, copy, identities, signer)?;
     let head = &manifest.head;
-    let hash_key = UnitHashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
+    let hash_key = UnitHashKey(manifest.hash_key);
     if head.files.iter().any(|file| file.bytes > MAX_FILE_BYTES) {
         let source = ManifestError::Corrupt("implausible file size".into());
         let name = copy.key.to_string();
