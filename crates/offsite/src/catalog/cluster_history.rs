@@ -103,6 +103,13 @@ impl Catalog {
         })
     }
 
+    /// Returns `old` if `latest` can still mean it, or else the first such successor.
+    pub(super) fn first_open<'c>(&'c self, old: &'c ClusterHistory) -> &'c ClusterHistory {
+        let mut line = std::iter::once(old).chain(self.successors(old));
+        let open = line.find(|own| own.is_previous() && !own.is_empty() && !self.is_closed(own));
+        open.unwrap_or(self.current(old))
+    }
+
     /// Returns the IDs of the histories that the history `id` replaced.
     fn find_predecessors(&self, id: usize) -> Vec<(usize, Succession)> {
         let Some(new) = self.histories.get(id) else {
@@ -124,7 +131,20 @@ impl Catalog {
                 }),
             };
             let possible = namesakes.clone().filter(is_possible);
-            let latest = possible.max_by_key(|(_, old)| old.end());
+            // If two clusters used the name at once, only the UID shows whose disk this is.
+            let is_same = |old: &NodeHistory| old.uid() == node.uid();
+            let has_rival = |old: &NodeHistory| {
+                possible.clone().any(|(history, other)| {
+                    history.successor.is_none()
+                        && history.nodes.iter().all(|own| own.id != old.id)
+                        && other.overlaps(old)
+                        && is_same(other) == is_same(old)
+                })
+            };
+            let latest = possible.clone().max_by_key(|(history, old)| {
+                (history.successor.is_none() && is_same(old), old.end())
+            });
+            let latest = latest.filter(|(_, old)| !has_rival(old));
             // A history can be so short that only its final backup was uploaded.
             let ended = namesakes.filter(|(_, old)| old.has_ended);
             for (history, old) in parent.into_iter().chain(latest).chain(ended) {

@@ -272,12 +272,17 @@ pub(super) fn chain(mut segments: Vec<LineageSegment>) -> Vec<NodeHistory> {
             let mut labeled = all.iter().filter(|own| own.label().is_some());
             !is_copy && !labeled.any(|own| own.has_same_origin(&segment))
         });
-        let fork = parent.zip(after.as_ref());
+        let forked = parent.filter(|own| after.as_ref().is_some_and(|at| own.has_backup_after(at)));
+        let start = began.unwrap_or(Timestamp::MAX).min(segment.first_time());
+        // A rolled-back disk can first upload a backup that it took before the rollback.
+        let reopened = label.and_then(|label| label.opened_at).filter(|at| {
+            forked.is_some_and(|own| start < own.last().created && own.last().created < *at)
+        });
         all.push(NodeHistory {
             id: all.len(),
-            start: began.unwrap_or(Timestamp::MAX).min(segment.first_time()),
+            start: reopened.unwrap_or(start),
             parent: parent.map(|parent| parent.id),
-            is_fork: fork.is_some_and(|(parent, after)| parent.has_backup_after(after)),
+            is_fork: forked.is_some(),
             after,
             tip: segment,
             earlier: Vec::new(),

@@ -131,17 +131,9 @@ impl Catalog {
     pub fn forget_conflicts(&self, filter: &OffsiteFilter<'_>) -> Vec<CatalogEntry<'_>> {
         let mut entries = self.entries(filter);
         entries.dedup_by_key(|entry| entry.node.id);
-        let clusters = entries.iter().map(|entry| {
-            let mut line = std::iter::once(entry.history).chain(self.successors(entry.history));
-            let is_open = |own: &&ClusterHistory| {
-                own.successor.is_none()
-                    || own.is_previous() && !own.is_empty() && !self.is_closed(own)
-            };
-            (
-                entry.node.cluster_id(),
-                line.find(is_open).map(|open| open.id),
-            )
-        });
+        let clusters = entries
+            .iter()
+            .map(|own| (own.node.cluster_id(), self.first_open(own.history).id));
         if clusters.collect::<BTreeSet<_>>().len() < 2 {
             return Vec::new();
         }

@@ -259,20 +259,15 @@ impl Catalog {
         let mut entries = self.entries(filter);
         entries.sort_by_key(|entry| Reverse((entry.backup.created, entry.backup.named_at)));
         let (mut seen, mut expired) = (BTreeSet::new(), 0);
-        entries.retain(
-            |&CatalogEntry {
-                 history,
-                 node,
-                 backup,
-             }| {
-                let current = self.current(history);
-                let is_newest = seen.insert((current.id, node.cluster_id(), backup.node()));
-                let is_retained = history.is_previous() && node.last() == backup;
-                let is_expired = backup.key.expires < now && !is_retained;
-                expired += u32::from(all && is_expired && !is_newest);
-                is_newest || all && !is_expired
-            },
-        );
+        entries.retain(|entry| {
+            let (history, node, backup) = (entry.history, entry.node, entry.backup);
+            let current = self.first_open(history);
+            let is_newest = seen.insert((current.id, node.cluster_id(), backup.node()));
+            let is_retained = history.is_previous() && node.last() == backup;
+            let is_expired = backup.key.expires < now && !is_retained;
+            expired += u32::from(all && is_expired && !is_newest);
+            is_newest || all && !is_expired
+        });
         (entries.iter().map(|entry| entry.backup).collect(), expired)
     }
 }

@@ -25,6 +25,8 @@ pub struct LineageLabel {
     pub began: Option<Timestamp>,
     /// The time in the name of the lineage's first backup.
     pub first: Option<Timestamp>,
+    /// When the upload of that backup started.
+    pub opened_at: Option<Timestamp>,
     /// The last uploaded backup of this history that was taken with a quorum.
     pub quorum_at: Option<QuorumPoint>,
     pub member: String,
@@ -73,8 +75,10 @@ impl LineageLabel {
         mut self,
         manifest: &OffsiteObjectKey,
         last: Option<&LabeledUpload>,
+        now: Timestamp,
     ) -> Self {
         self.first = parse_backup_time(manifest.backup_name());
+        self.opened_at = Some(now);
         let Some(last) = last else {
             return self;
         };
@@ -88,6 +92,7 @@ impl LineageLabel {
         }
         if is_same_lineage {
             self.previous = Some(last.manifest.clone());
+            self.opened_at = last.label.opened_at;
             self.after.clone_from(&last.label.after);
             (self.continues, self.first) = (last.label.continues, last.label.first);
         } else {

@@ -7,7 +7,6 @@ use crate::catalog::resolve::{BackupRequest, CatalogEntry, Resolution};
 use crate::download::backup::{fetch, load_manifest, load_metadata};
 use crate::download::error::FetchError;
 use crate::encryption::AgeIdentities;
-use crate::format::OffsiteObjectKind;
 use crate::select::load_catalog::LoadedCatalog;
 use crate::select::notice::{SelectionNotice, SelectionNoticeSink};
 use crate::store::Store;
@@ -187,33 +186,10 @@ impl BackupDownloader<'_> {
         if let Some(newer) = self.loaded.catalog.excluded_successor(request, entry) {
             notify(SelectionNotice::OtherHistory { chosen, newer });
         }
-        // A node announces each manifest just before uploading it. Otherwise, deleting the newest
-        // one would leave no trace.
-        let missing = self.loaded.missing.iter().filter_map(|key| {
-            let OffsiteObjectKind::Manifest { backup, revision } = &key.kind else {
-                return None;
-            };
-            let own = &chosen.key.lineage;
-            let is_related = key.lineage.cluster == own.cluster || key.lineage.node == own.node;
-            let is_covered = *revision <= chosen.reached
-                && entry
-                    .history
-                    .backups()
-                    .any(|own| own.key.lineage == key.lineage);
-            (is_related && !is_covered && *backup > chosen.backup).then_some((
-                backup,
-                *revision,
-                &key.lineage.node,
-            ))
-        });
-        if let Some((backup, revision, node)) =
-            missing.max().filter(|_| request.not_after.is_none())
+        if request.not_after.is_none()
+            && let Some(notice) = self.loaded.missing_after(chosen)
         {
-            notify(SelectionNotice::MissingManifest {
-                node,
-                backup,
-                revision,
-            });
+            notify(notice);
         }
     }
 

@@ -7,7 +7,8 @@ use crate::catalog::restorability::load_pack_references;
 use crate::catalog::segment::{Provenance, group_by_lineage, split_lineage};
 use crate::download::backup::load_manifest;
 use crate::encryption::AgeIdentities;
-use crate::format::{LineageLabel, OffsiteObjectKey, ROOT};
+use crate::format::{LineageLabel, OffsiteObjectKey, OffsiteObjectKind, ROOT};
+use crate::select::notice::SelectionNotice;
 use crate::store::{Store, StoreError};
 use policy::metadata::BackupMetadata;
 use std::collections::BTreeSet;
@@ -21,6 +22,30 @@ pub struct LoadedCatalog {
     pub missing: BTreeSet<OffsiteObjectKey>,
     /// Why clusters other than the requested one could not be listed.
     pub incomplete: Option<StoreError>,
+}
+
+impl LoadedCatalog {
+    /// Warns if a backup after `last` lacks its manifest. A node announces each manifest just before
+    /// uploading it; otherwise, deleting the newest one would leave no trace.
+    pub fn missing_after(&self, last: &OffsiteBackup) -> Option<SelectionNotice<'_>> {
+        let own = &last.key.lineage;
+        let related = self
+            .missing
+            .iter()
+            .filter(|key| key.lineage.cluster == own.cluster || key.lineage.node == own.node);
+        let key = related.max_by_key(|key| &key.kind)?;
+        let OffsiteObjectKind::Manifest { backup, revision } = &key.kind else {
+            return None;
+        };
+        let (node, revision) = (&key.lineage.node, *revision);
+        (*backup > last.backup && revision != last.revision).then_some(
+            SelectionNotice::MissingManifest {
+                node,
+                backup,
+                revision,
+            },
+        )
+    }
 }
 
 /// Loads the clusters that `filter` matches, and those that have nodes with the same names, because

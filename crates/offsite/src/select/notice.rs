@@ -14,9 +14,9 @@ pub type SelectionNoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
 pub enum SelectionNotice<'n> {
     #[error(
         "warning: backup {} may be from before etcd was reset or restored. Node {} has since \
-         uploaded a backup of a different cluster history (revision {}). To use that backup \
+         uploaded a backup of a different cluster history ({}). To use that backup \
          instead, select {} without any filters",
-        .chosen.backup, .newer.node(), .newer.reached, .newer.exact_name()
+        .chosen.backup, .newer.node(), describe_revision(.newer.reached), .newer.exact_name()
     )]
     OtherHistory {
         chosen: &'n OffsiteBackup,
@@ -86,6 +86,13 @@ pub enum SelectionNotice<'n> {
         used: &'n OffsiteBackup,
         error: &'n FetchError,
     },
+}
+
+fn describe_revision(revision: i64) -> String {
+    match revision {
+        ..=1 => "an empty etcd".into(),
+        _ => format!("revision {revision}"),
+    }
 }
 
 fn quorum_advice(newer: Option<&OffsiteBackup>, store: &str) -> String {

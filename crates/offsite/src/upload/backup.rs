@@ -485,7 +485,8 @@ impl<'s> UploadSession<'s> {
             })
         });
         let ancestor = self.state.ancestor();
-        let label = LineageLabel::from_metadata(record).with_ancestry(&key, ancestor.as_ref());
+        let label =
+            LineageLabel::from_metadata(record).with_ancestry(&key, ancestor.as_ref(), self.now);
         let record = record.to_json().map_err(io::Error::other);
         let record = record.map_err(UploadError::Seal)?;
         let head = ManifestHeader {

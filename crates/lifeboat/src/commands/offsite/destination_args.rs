@@ -1,8 +1,12 @@
 //! Defines the arguments and the time format that the `offsite` commands share.
 
+use crate::cli::output;
 use jiff::Timestamp;
+use offsite::catalog::Catalog;
 use offsite::catalog::filter::OffsiteFilter;
+use offsite::encryption::AgeIdentities;
 use offsite::format::{UploadLineage, UploadLineageId};
+use offsite::select::load_catalog::load_catalog;
 use offsite::store::{Store, StoreSettings, StoreUrl};
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -52,6 +56,21 @@ pub(super) struct FilterArgs {
 }
 
 impl FilterArgs {
+    /// Loads the catalog, and warns if the newest upload is missing from it.
+    pub(super) fn load_catalog(
+        &self,
+        store: &dyn Store,
+        identities: Option<&AgeIdentities>,
+    ) -> anyhow::Result<Catalog> {
+        let loaded = load_catalog(store, &self.to_filter(), identities)?;
+        let entries = loaded.catalog.entries(&self.to_filter());
+        let newest = entries.iter().max_by_key(|entry| entry.backup.created);
+        if let Some(notice) = newest.and_then(|entry| loaded.missing_after(entry.backup)) {
+            output::note(&notice.to_string());
+        }
+        Ok(loaded.catalog)
+    }
+
     pub(super) fn to_filter(&self) -> OffsiteFilter<'_> {
         OffsiteFilter {
             node: self.node.as_deref(),

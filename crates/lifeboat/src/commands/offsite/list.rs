@@ -11,7 +11,6 @@ use offsite::catalog::restorability_report::{
 };
 use offsite::download::backup::load_metadata;
 use offsite::encryption::AgeIdentities;
-use offsite::select::load_catalog::load_catalog;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -50,14 +49,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let store = args.dest.open()?;
     let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
     let filter = args.filter.to_filter();
-    let catalog = load_catalog(&*store, &filter, identities.as_ref())?.catalog;
+    let catalog = args.filter.load_catalog(&*store, identities.as_ref())?;
     let listing = RestorabilityReport::new(&*store, &catalog, &filter, |key| {
         load_metadata(&*store, key, identities.as_ref())
     })?;
     if listing.backups.is_empty() {
         output::note(&format!(
-            "no matching backups found in {}. Check the URL. For a file:// destination, also \
-             check that the filesystem is mounted",
+            "no matching backups found in {}. Check the URL and any filters. For a file:// \
+             destination, also check that the filesystem is mounted",
             store.name()
         ));
     }

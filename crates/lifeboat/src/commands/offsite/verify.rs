@@ -7,7 +7,6 @@ use jiff::Timestamp;
 use offsite::decryption_test_record;
 use offsite::download::verify::verify;
 use offsite::encryption::AgeIdentities;
-use offsite::select::load_catalog::load_catalog;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::escape::counted;
@@ -43,7 +42,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let identities = args.key.as_deref().map(AgeIdentities::read).transpose()?;
     let store = args.dest.open()?;
     let filter = args.filter.to_filter();
-    let catalog = load_catalog(&*store, &filter, identities.as_ref())?.catalog;
+    let catalog = args.filter.load_catalog(&*store, identities.as_ref())?;
     let now = store
         .clock()
         .map_or_else(Timestamp::now, |(store_time, _)| store_time);

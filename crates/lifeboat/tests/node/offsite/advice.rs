@@ -333,6 +333,7 @@ fn fetch_latest_warns_about_a_missing_newer_manifest() {
         said.contains(&second) && said.contains("manifest"),
         "{said}"
     );
+    assert!(told(&stage.run(&["offsite", "list", &stage.url()])).contains(&second));
     assert!(!stage.fetch(&first).1.contains(&second));
     // Another node may have a more recent backup.
     add_node_b_manifest(&stage, None, "2099-01-01_000000-r9.age.needs");

@@ -118,7 +118,7 @@ fn retained(setup: Setup, events: &[Event]) -> Vec<i64> {
 fn routine_changes_raise_no_question() {
     latest(PLAIN, &[Rename(0), ALL, Rename(0), ALL], Gets(103));
     latest(ONE, &[NewKey(0), Write(-90), ALL], Gets(192));
-    latest(
+    let names_go_back = play(
         THREE,
         &[
             ClockJump(0),
@@ -128,7 +128,10 @@ fn routine_changes_raise_no_question() {
             HOUR,
             ALL,
         ],
-        Gets(109),
+    );
+    assert_eq!(
+        outcome(&names_go_back, &BackupRequest::default()),
+        Gets(109)
     );
     latest(
         ONE,
@@ -422,4 +425,58 @@ fn revision_or_cluster_id_resolves_a_shared_name() {
     assert_eq!(outcome(&world, &request), Gets(2));
     (request.name, request.filter.cluster) = (Some(name.as_str()), Some(1));
     assert_eq!(outcome(&world, &request), Gets(102));
+}
+
+#[test]
+fn rolled_back_node_that_first_uploads_an_old_backup_is_no_clone() {
+    let events = [
+        Write(1),
+        BackUp(0),
+        Save,
+        ALL,
+        HOUR,
+        ALL,
+        RollBack,
+        UploadExisting(0),
+        ALL,
+        MONTH,
+        ALL,
+    ];
+    assert_eq!(
+        outcome(&play(PLAIN, &events), &BackupRequest::default()),
+        Gets(104)
+    );
+}
+
+#[test]
+fn verification_includes_the_backup_that_latest_selects() {
+    let world = play(ONE, &[Rebuild, Upload(0), DAYS, Upload(0)]);
+    let catalog = world.destination.catalog(world.now, true);
+    let (backups, _) = catalog.backups_to_verify(&OffsiteFilter::default(), false, world.now);
+    assert_eq!(
+        backups.iter().map(|own| own.revision).collect::<Vec<_>>(),
+        [1, 101]
+    );
+}
+
+#[test]
+fn twin_that_loses_its_state_does_not_replace_the_other_cluster() {
+    for setup in [ONE, PLAIN] {
+        let left = retained(
+            setup,
+            &[
+                TWIN,
+                ALL,
+                Select(0),
+                ALL,
+                ALL,
+                Select(1),
+                LoseState(0),
+                ALL,
+                DAYS,
+                ALL,
+            ],
+        );
+        assert_eq!(left, [101, 2, 102, 103, 3, 4]);
+    }
 }

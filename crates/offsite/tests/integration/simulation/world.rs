@@ -418,7 +418,7 @@ impl World {
         let mut put = |backup: &LocalBackup, key: &OffsiteObjectKey, last| {
             let mut label = backup.label.clone();
             if !node.is_old_version {
-                label = label.with_ancestry(key, last);
+                label = label.with_ancestry(key, last, now);
             }
             let upload = Upload::new(key.clone(), now, label.clone(), backup.state.clone(), site);
             self.destination.put(Upload {
