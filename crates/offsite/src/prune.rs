@@ -8,8 +8,8 @@ use crate::format::{OffsiteObjectKey, ROOT, RetentionClass, SidecarObjectKind, U
 use crate::select::load_catalog::build_catalog;
 use crate::store::{Store, StoreError, StoredObject};
 use jiff::{SignedDuration, Timestamp};
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::mpsc;
 
 /// A policy can protect thousands of objects, so only the first errors are shown.
 const MAX_REPORTED_ERRORS: usize = 5;
@@ -104,7 +104,15 @@ fn prune_cluster(
     };
     let manifests = list("manifest")?;
     let now = trusted_now(store, &manifests, forget);
-    let catalog = build_catalog(store, OffsiteListing::new(&manifests, now).copies, None)?;
+    let (failures, unread) = mpsc::channel();
+    let on_failure =
+        |key: &OffsiteObjectKey, error| drop(failures.send((key.lineage.clone(), error)));
+    let catalog = build_catalog(
+        store,
+        OffsiteListing::new(&manifests, now).copies,
+        None,
+        &on_failure,
+    )?;
     // A clone can share a lineage with the selected node history, and must keep its backups.
     let lineages = |is_wanted: bool| -> BTreeSet<_> {
         let nodes = catalog.nodes().map(|(_, node)| node);
@@ -139,7 +147,6 @@ fn prune_cluster(
     let marked = beside.values().flatten();
     let marked = marked.filter_map(|name| SidecarObjectKind::Corrupt.parse_subject(name));
     let marked: BTreeSet<_> = marked.map(|key| key.relative_name()).collect();
-    let unread = RefCell::new(HashMap::new());
     let needed = |manifest: &OffsiteObjectKey| {
         // Genuine references precede their manifest. Later ones may be forged to get data pruned.
         let at = |name: &str| written.get(name).copied();
@@ -150,7 +157,7 @@ fn prune_cluster(
         }
         let needs = match load_pack_references(store, manifest) {
             Err(error @ StoreError::Failed { .. }) => {
-                unread.borrow_mut().insert(manifest.lineage.clone(), error);
+                on_failure(manifest, error);
                 None
             }
             read => read.ok()?,
@@ -173,11 +180,13 @@ fn prune_cluster(
         catalog.prunable_objects(&keys, &needed, now)
     };
     // The last backup of these lineages may be broken, so that an expired one must be retained.
-    for (lineage, error) in unread.take() {
-        let before = expired.len();
+    for (lineage, error) in unread.try_iter().collect::<HashMap<_, _>>() {
         expired.retain(|key| key.lineage != lineage);
-        if expired.len() < before {
-            pruned.add_refusal((before - expired.len()) as u64, error);
+        let skipped = keys
+            .iter()
+            .filter(|key| key.lineage == lineage && is_past_grace(key, now));
+        if let skipped @ 1.. = skipped.count() {
+            pruned.add_refusal(skipped as u64, error);
         }
     }
     // Delete manifests first, so that none is left without its packs. Objects that a policy still

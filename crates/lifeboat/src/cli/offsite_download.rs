@@ -8,7 +8,9 @@ use backup::stop_signal::StopSignalMonitor;
 use offsite::catalog::resolve::{BackupRequest, CatalogEntry, Resolution};
 use offsite::download::backup::load_metadata;
 use offsite::format::UploadLineageId;
-use offsite::select::downloader::{BackupDownloader, DownloadOptions, DownloadedBackup};
+use offsite::select::downloader::{
+    BackupDownloader, DownloadOptions, DownloadedBackup, first_restorable,
+};
 use offsite::select::load_catalog::load_catalog;
 use offsite::select::notice::list_command;
 use offsite::store::Store;
@@ -38,9 +40,15 @@ pub(crate) fn download(
     let describe = |choices: &[CatalogEntry<'_>]| -> Vec<_> {
         let described = choices.iter().enumerate().map(|(index, choice)| {
             let order = catalog.download_order(request, *choice);
-            let backup = order.first().unwrap_or(choice).backup;
-            let record = (index < MAX_DESCRIBED_CHOICES)
-                .then(|| load_metadata(store, &backup.key, options.identities));
+            let is_described = index < MAX_DESCRIBED_CHOICES;
+            let restorable = is_described.then(|| first_restorable(store, &order));
+            let backup = restorable
+                .flatten()
+                .or(order.first())
+                .unwrap_or(choice)
+                .backup;
+            let record =
+                is_described.then(|| load_metadata(store, &backup.key, options.identities));
             let details = match record.flatten() {
                 Some(record) => describe_backup(&record),
                 None => format!("revision {}, contents unknown", backup.reached),
@@ -50,8 +58,14 @@ pub(crate) fn download(
             } else {
                 ""
             };
-            let (name, node, number) = (&backup.backup, backup.node(), choice.history.number);
-            let text = format!("{name} from {node} (history {number}{status}): {details}");
+            // In a menu, a history's number would be mistaken for the one to enter.
+            let origin = if prompt::is_interactive() {
+                format!("lineage {}", backup.key.lineage.id)
+            } else {
+                format!("history {}", choice.history.number)
+            };
+            let (name, node) = (&backup.backup, backup.node());
+            let text = format!("{name} from {node} ({origin}{status}): {details}");
             (
                 output::one_line(&text),
                 rerun_command(argument, &backup.exact_name()),

@@ -131,20 +131,31 @@ impl Catalog {
                 }),
             };
             let possible = namesakes.clone().filter(is_possible);
-            // If two clusters used the name at once, only the UID shows whose disk this is.
-            let is_same = |old: &NodeHistory| old.uid() == node.uid();
+            // If two clusters used the name at once, only their IDs show whose disk this is.
+            let likeness = |old: &NodeHistory| {
+                (
+                    old.uid() == node.uid(),
+                    old.cluster_id() == node.cluster_id(),
+                )
+            };
             let has_rival = |old: &NodeHistory| {
                 possible.clone().any(|(history, other)| {
                     history.successor.is_none()
                         && history.nodes.iter().all(|own| own.id != old.id)
                         && other.overlaps(old)
-                        && is_same(other) == is_same(old)
+                        && likeness(other) == likeness(old)
                 })
             };
             let latest = possible.clone().max_by_key(|(history, old)| {
-                (history.successor.is_none() && is_same(old), old.end())
+                (
+                    history.successor.map_or(likeness(old), |_| (false, false)),
+                    old.end(),
+                )
             });
-            let latest = latest.filter(|(_, old)| !has_rival(old));
+            // Data without a quorum can be arbitrarily old.
+            let latest = latest.filter(|(_, old)| {
+                !has_rival(old) && (node.quorum.is_some() || old.quorum.is_none())
+            });
             // A history can be so short that only its final backup was uploaded.
             let ended = namesakes.filter(|(_, old)| old.has_ended);
             for (history, old) in parent.into_iter().chain(latest).chain(ended) {

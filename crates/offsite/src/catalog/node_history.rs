@@ -163,6 +163,8 @@ impl NodeHistory {
         let has_expired = segment.first_time() == last.named_at && first.backup > last.backup;
         let labels = labels.filter(|_| segment.last.backup == last.backup);
         (first.key.kind == last.key.kind || has_expired)
+            && first.node() == last.node()
+            && first.reached >= last.revision
             && self.has_same_origin(segment)
             && labels.is_none_or(|(own, other)| own.started_at == other.started_at)
     }
@@ -195,8 +197,8 @@ impl NodeHistory {
             };
             // Go by the distance, because `created` corrects a wrong clock.
             let quorum = label.quorum_at?;
-            let before = label.started_at.duration_since(quorum.time).abs();
-            let time = time.checked_sub(before).ok()?;
+            let before = (label.started_at.as_second() - quorum.time.as_second()).abs();
+            let time = time.checked_sub(SignedDuration::from_secs(before)).ok()?;
             Some(QuorumPoint { time, ..quorum })
         });
         // Older versions did not record it, but a revision advances only with a quorum.
@@ -266,9 +268,9 @@ pub(super) fn chain(mut segments: Vec<LineageSegment>) -> Vec<NodeHistory> {
             continue;
         }
         let parent = after.as_ref().and_then(|after| find_owner(&all, after));
-        // A rolled-back disk remembers a beginning that belongs to the history it left.
-        let began = label.and_then(|label| label.began).filter(|_| {
-            let is_copy = parent.is_some() && segment.continues();
+        // After a rollback, the disk remembers a beginning that belongs to an earlier history.
+        let began = label.and_then(|label| label.began).filter(|began| {
+            let is_copy = parent.is_some_and(|own| segment.continues() || *began < own.start);
             let mut labeled = all.iter().filter(|own| own.label().is_some());
             !is_copy && !labeled.any(|own| own.has_same_origin(&segment))
         });
@@ -316,7 +318,10 @@ fn find_ended<'n>(all: &'n [NodeHistory], segment: &LineageSegment) -> Option<&'
     let is_in_order = if ended.last().backup < last.backup {
         ended.last().reached <= last.reached
     } else {
-        ended.last().reached >= last.reached
+        let uploaded = segment.label().and_then(|label| label.opened_at);
+        ended.last().backup != last.backup
+            && ended.last().reached >= last.reached
+            && uploaded.is_none_or(|at| ended.last().created <= at)
     };
     (is_in_order && candidates.clone().all(is_alone) && !all.iter().any(has_fork)).then_some(ended)
 }

@@ -74,12 +74,16 @@ impl Catalog {
         };
         let is_current =
             |entry: &CatalogEntry<'_>| heads.iter().any(|head| head.history.id == entry.history.id);
-        // Ages count up to the newest backup, so the answer stays the same during an outage.
-        let current = entries.iter().filter(|entry| is_current(entry));
-        let now = current
-            .map(|entry| entry.backup.created.min(entry.node.end()))
-            .max();
+        // Ages count up to the cluster's newest backup, so an outage does not change the answer.
+        let mut newest = BTreeMap::new();
+        for entry in entries.iter().filter(|entry| is_current(entry)) {
+            let time = newest
+                .entry(self.current(entry.history).id)
+                .or_insert(Timestamp::MIN);
+            *time = entry.backup.created.min(entry.node.end()).max(*time);
+        }
         let is_within = |entry: &CatalogEntry<'_>, period| {
+            let now = newest.get(&self.current(entry.history).id);
             let times = now.zip(self.replaced_at(entry.history));
             times.is_none_or(|(now, replaced)| now.duration_since(replaced) < period)
         };
@@ -143,9 +147,9 @@ impl Catalog {
         entries
     }
 
-    /// Returns the newest backup of a history that has or may have replaced that of `chosen`, but
-    /// was not offered because it is empty or does not match the request.
-    pub fn excluded_successor(
+    /// Returns the newest backup of a history that the user may want instead of `chosen`, but
+    /// that was not offered because it is empty or does not match the request.
+    pub fn excluded_alternative(
         &self,
         request: &BackupRequest<'_>,
         chosen: CatalogEntry<'_>,
@@ -156,7 +160,15 @@ impl Catalog {
             .filter(|own| !own.history.is_empty());
         let offered: BTreeSet<_> = offered.map(|entry| entry.history.id).collect();
         let later = self.nodes().filter(|(history, node)| {
-            history.id > chosen.history.id && node.cluster_id() == chosen.node.cluster_id()
+            let is_later =
+                history.id > chosen.history.id && node.cluster_id() == chosen.node.cluster_id();
+            // A clone that uploads first takes over the original's lineage ID.
+            let is_clone = node.is_fork && node.parent == Some(chosen.node.id);
+            let is_just_replaced = self.first_open(history).id == history.id
+                && self
+                    .successors(history)
+                    .any(|new| new.id == chosen.history.id);
+            history.id != chosen.history.id && (is_later || is_clone || is_just_replaced)
         });
         let later = later
             .map(|(history, _)| history)

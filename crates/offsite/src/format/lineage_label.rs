@@ -147,8 +147,8 @@ impl LabeledUpload {
         let is_older = name < self.manifest.backup_name();
         match (last.began, next.began) {
             (Some(before), Some(now)) if before == now => has_advanced || is_older,
-            // A node that keeps no backups had nothing to compare with, and repeats its sequence.
-            (Some(_), Some(_)) if next.sequence != last.sequence => false,
+            // A node that keeps no backups has nothing to compare with: each is its first.
+            (Some(_), Some(_)) if (last.sequence, next.sequence) != (1, 1) => false,
             (None, Some(_)) => false,
             _ => {
                 has_advanced

@@ -4,6 +4,7 @@
 use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::resolve::{BackupRequest, CatalogEntry, Resolution};
+use crate::catalog::restorability::{Restorability, check_restorability};
 use crate::download::backup::{fetch, load_manifest, load_metadata};
 use crate::download::error::FetchError;
 use crate::encryption::AgeIdentities;
@@ -39,6 +40,17 @@ pub struct DownloadedBackup {
     pub report: VerifyReport,
     /// The URL fragment that selects exactly this backup.
     pub fragment: String,
+}
+
+/// Returns the first of `order` that is not known to be lost.
+pub fn first_restorable<'o, 'c>(
+    store: &dyn Store,
+    order: &'o [CatalogEntry<'c>],
+) -> Option<&'o CatalogEntry<'c>> {
+    order.iter().take(MAX_FALLBACKS).find(|entry| {
+        let found = check_restorability(store, std::slice::from_ref(entry.backup));
+        !matches!(found.as_deref(), Ok([Restorability::Lost(_)]))
+    })
 }
 
 /// Downloads a backup that the catalog or the user has chosen.
@@ -183,8 +195,8 @@ impl BackupDownloader<'_> {
                 unchanged_since,
             });
         }
-        if let Some(newer) = self.loaded.catalog.excluded_successor(request, entry) {
-            notify(SelectionNotice::OtherHistory { chosen, newer });
+        if let Some(other) = self.loaded.catalog.excluded_alternative(request, entry) {
+            notify(SelectionNotice::OtherHistory { chosen, other });
         }
         if request.not_after.is_none()
             && let Some(notice) = self.loaded.missing_after(chosen)

@@ -16,6 +16,9 @@ use std::collections::BTreeSet;
 /// Each lineage takes one small request, and a destination can have thousands.
 const MAX_CONCURRENT_READS: usize = 8;
 
+/// Receives each manifest whose label could not be read, although a retry may succeed.
+type FailureSink<'s> = dyn Fn(&OffsiteObjectKey, StoreError) + Sync + 's;
+
 pub struct LoadedCatalog {
     pub catalog: Catalog,
     /// Manifests that are absent although their pack references exist.
@@ -87,7 +90,7 @@ pub fn load_catalog(
         add(&mut listing, None)?;
     }
     Ok(LoadedCatalog {
-        catalog: build_catalog(store, listing.copies, identities)?,
+        catalog: build_catalog(store, listing.copies, identities, &|_, _| ())?,
         missing: listing.missing,
         incomplete,
     })
@@ -98,9 +101,10 @@ pub(crate) fn build_catalog(
     store: &dyn Store,
     backups: Vec<OffsiteBackup>,
     identities: Option<&AgeIdentities>,
+    on_failure: &FailureSink<'_>,
 ) -> Result<Catalog, StoreError> {
     let lineages = group_by_lineage(backups);
-    let read = |backup: &OffsiteBackup| read_provenance(store, &backup.key, identities);
+    let read = |backup: &OffsiteBackup| read_provenance(store, &backup.key, identities, on_failure);
     let split = |chunk: &[Vec<OffsiteBackup>]| -> Result<Vec<_>, StoreError> {
         chunk
             .iter()
@@ -126,10 +130,13 @@ fn read_provenance(
     store: &dyn Store,
     key: &OffsiteObjectKey,
     identities: Option<&AgeIdentities>,
+    on_failure: &FailureSink<'_>,
 ) -> Result<Provenance, StoreError> {
     let references = match load_pack_references(store, key) {
-        Err(error @ StoreError::Failed { .. }) if store.list_dirs(ROOT).is_err() => {
-            return Err(error);
+        Err(error @ StoreError::Failed { .. }) => {
+            store.list_dirs(ROOT)?;
+            on_failure(key, error);
+            None
         }
         read => read.ok().flatten(),
     };

@@ -13,14 +13,14 @@ pub type SelectionNoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
 #[derive(Debug, thiserror::Error)]
 pub enum SelectionNotice<'n> {
     #[error(
-        "warning: backup {} may be from before etcd was reset or restored. Node {} has since \
-         uploaded a backup of a different cluster history ({}). To use that backup \
+        "warning: check that backup {} has the data that you want. etcd was reset, restored or \
+         cloned, and node {} has a backup of a different cluster history ({}). To use that backup \
          instead, select {} without any filters",
-        .chosen.backup, .newer.node(), describe_revision(.newer.reached), .newer.exact_name()
+        .chosen.backup, .other.node(), describe_revision(.other.reached), .other.exact_name()
     )]
     OtherHistory {
         chosen: &'n OffsiteBackup,
-        newer: &'n OffsiteBackup,
+        other: &'n OffsiteBackup,
     },
     #[error(
         "using backup {} from node {} (revision {}) instead of the one you specified",

@@ -83,6 +83,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::size(pruned.removed_bytes),
         pruned.kept
     ));
+    if args.forget && pruned.kept > pruned.refused {
+        output::note("--forget deletes only expired backups; run it again after the others expire");
+    }
     if pruned.keeps_versions {
         output::note(
             "the bucket is versioned, so deleted objects continue to use space until a \

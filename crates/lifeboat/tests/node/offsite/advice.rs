@@ -222,7 +222,8 @@ fn revision_of_a_previous_cluster_is_not_restored_implicitly() {
         stage.copy();
     }
     let (is_done, said) = restore(&stage, &stage.url(), &["--to-revision=4"]);
-    assert!(!is_done && !said.contains(&former), "{said}");
+    let (_, error) = said.split_once("error: ").expect(&said);
+    assert!(!is_done && !error.contains(&former), "{said}");
 }
 
 /// Adds a manifest object for node `b` to `cluster`, or by default to the existing cluster.

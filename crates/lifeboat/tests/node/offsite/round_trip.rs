@@ -183,7 +183,9 @@ fn s3_round_trip_needs_only_the_key() {
     stage.change(0..3);
     stage.back_up();
     offsite(&copy);
-    assert_eq!(offsite(&["list", url]).lines().count(), 3);
+    let listed = offsite(&["list", url]);
+    let tables = listed.split("\n\n").map(|table| table.lines().count());
+    assert_eq!(tables.collect::<Vec<_>>(), [3, 2], "{listed}");
     let to = TempDir::new().unwrap();
     offsite(&[
         "fetch",

@@ -172,7 +172,18 @@ impl Checker {
         let reason = offered
             .iter()
             .find_map(|own| undecidable(destination, own, other));
-        self.count(reason.ok_or(property)?);
+        // Only a lineage's first manifest shows where a final backup or a new disk belongs.
+        let has_no_parent = |own: &Upload| own.label.after.is_none();
+        let is_gap = happened!(self, LoseManifest(_))
+            && offered.iter().any(|own| {
+                own.label.began == other.label.began
+                    && (has_no_parent(own) && has_no_parent(other)
+                        || own.backup.key.is_final_backup()
+                        || other.backup.key.is_final_backup())
+                    && !other.state.contains(&own.state)
+            });
+        let gap = is_gap.then_some("undecidable: the manifest with the evidence is lost");
+        self.count(reason.or(gap).ok_or(property)?);
         Ok(())
     }
 
@@ -201,7 +212,7 @@ impl Checker {
                 .backups()
                 .all(|backup| backup.is_same_backup(own.backup))
         });
-        if happened!(self, Skew(..)) && is_young
+        if happened!(self, Skew(..)) && (is_young || has_new_disk)
             || offered().any(|own| own.label.started_at > own.at + DAY)
         {
             self.count("undecidable: wrong clock");
@@ -244,7 +255,13 @@ impl Checker {
         ensure(
             happened!(
                 self,
-                RollBack | UndoRestore | ClockJump(_) | LoseManifest(_) | DeleteBackup(_)
+                RollBack
+                    | UndoRestore
+                    | Event::Die(_)
+                    | Skew(..)
+                    | ClockJump(_)
+                    | LoseManifest(_)
+                    | DeleteBackup(_)
             ) || self.has_old_version && happened!(self, Rename(_))
                 || world.destination.uploads.iter().any(is_unclear),
             "settles",
@@ -364,7 +381,12 @@ pub(super) fn undecidable(
     if (a.cluster_id, a.uid) != (b.cluster_id, b.uid) || b.contains(a) {
         return None;
     }
-    if has_double(destination, other) {
+    let lineages = [one, other].map(|own| &own.backup.key.lineage);
+    let mut related = destination
+        .uploads
+        .iter()
+        .filter(|own| lineages.contains(&&own.backup.key.lineage));
+    if related.any(|own| has_double(destination, own)) {
         return Some("undecidable: clones with the same backup name and revision");
     }
     if !other.is_labeled
@@ -372,6 +394,9 @@ pub(super) fn undecidable(
         && one.label.began == other.label.began
     {
         return Some("undecidable: an older version's final backup from a cloned disk");
+    }
+    if other.backup.key.is_final_backup() && other.backup.arrived_at.is_some() {
+        return Some("undecidable: wrong clock");
     }
     let side = |own: &Upload, rival: &Upload| -> Vec<_> {
         let all = destination.uploads.iter();
@@ -383,16 +408,24 @@ pub(super) fn undecidable(
     };
     let (ours, theirs) = (side(one, other), side(other, one));
     let pairs = ours.iter().flat_map(|a| theirs.iter().map(move |b| (a, b)));
-    let mut witnesses = pairs
-        .filter(|(a, b)| a.label.member == b.label.member)
-        .peekable();
-    if witnesses.peek().is_none() {
+    let witnesses = pairs.filter(|(a, b)| a.label.member == b.label.member);
+    let has_quorum = |own: &Upload| own.label.quorum_at.is_some();
+    if !witnesses
+        .clone()
+        .any(|(a, b)| has_quorum(a) && has_quorum(b))
+    {
         return Some("undecidable: no member has uploaded both histories");
     }
+    // While the other members seem to carry on, it looks as if only that member had been affected.
     let has_peer = ours
         .iter()
+        .chain(&theirs)
         .any(|own| own.label.member != other.label.member);
-    let is_new_disk = witnesses.all(|(a, b)| if a.at > b.at { a } else { b }.label.after.is_none());
-    (has_peer && is_new_disk)
-        .then_some("undecidable: a member of another history looks like a replaced disk")
+    let is_new_disk = witnesses
+        .clone()
+        .all(|(a, b)| if a.at > b.at { a } else { b }.label.after.is_none());
+    let is_sequential = witnesses.clone().all(|(a, b)| a.at >= b.at)
+        || witnesses.clone().all(|(a, b)| a.at <= b.at);
+    (has_peer && (is_new_disk || is_sequential && one.site != other.site))
+        .then_some("undecidable: another history looks like one member's new or rolled-back disk")
 }

@@ -288,7 +288,10 @@ fn node_that_a_restore_left_behind_is_reported() {
         panic!("the node has only one history")
     };
     assert_eq!(
-        catalog.excluded_successor(&request, entry).unwrap().node(),
+        catalog
+            .excluded_alternative(&request, entry)
+            .unwrap()
+            .node(),
         "n1"
     );
 }
@@ -479,4 +482,34 @@ fn twin_that_loses_its_state_does_not_replace_the_other_cluster() {
         );
         assert_eq!(left, [101, 2, 102, 103, 3, 4]);
     }
+}
+
+#[test]
+fn filter_does_not_hide_a_clone_or_a_just_replaced_cluster() {
+    let reported = |world: &World, request: &BackupRequest<'_>| {
+        let catalog = world.destination.catalog(world.now, true);
+        let Resolution::Answer(entry) = catalog.resolve(request) else {
+            panic!("the filter matches only one history")
+        };
+        catalog
+            .excluded_alternative(request, entry)
+            .map(|other| other.revision)
+    };
+    let world = play(
+        ONE,
+        &[
+            CloneMachines,
+            Write(50),
+            ALL,
+            Select(0),
+            ALL,
+            Select(1),
+            ALL,
+        ],
+    );
+    let mut pinned = BackupRequest::default();
+    pinned.filter.lineage = Some(world.destination.uploads[0].backup.key.lineage.id);
+    assert_eq!(reported(&world, &pinned), Some(102));
+    let world = play(ONE, &[Rebuild, Rename(0), ALL]);
+    assert_eq!(reported(&world, &of_node("n0.org")), Some(101));
 }

@@ -174,6 +174,7 @@ fn uploads_stay_incremental_without_earlier_local_backups() {
     let lineages = BACKUPS.map(|name| {
         let mut backup = node.backup(name);
         // The node has no earlier backup to compare with.
+        backup.record.sequence = 1;
         backup.record.incarnation = Some(name.into());
         let copied = node.copy_of(Timestamp::now(), &backup, &*store).unwrap();
         OffsiteObjectKey::parse_relative(&copied.copy.manifest)
