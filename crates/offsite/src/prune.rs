@@ -1,7 +1,7 @@
 //! Deletes expired objects. Nodes never prune, so that a compromised node cannot erase backups.
 
 use crate::catalog::backups::{OffsiteListing, latest_trusted_time};
-use crate::catalog::filter::{OffsiteFilter, list_clusters};
+use crate::catalog::filter::{OffsiteFilter, list_clusters, list_manifests};
 use crate::catalog::prune_rules::{RequiredPacks, is_past_grace};
 use crate::catalog::restorability::load_pack_references;
 use crate::format::{OffsiteObjectKey, ROOT, RetentionClass, SidecarObjectKind, UploadLineage};
@@ -94,15 +94,11 @@ fn prune_cluster(
     dry_run: bool,
     pruned: &mut OffsitePruneReport,
 ) -> Result<(), StoreError> {
-    let list = |kind: &str| -> Result<Vec<_>, StoreError> {
-        let mut objects = Vec::new();
-        for class in RetentionClass::ALL {
-            objects
-                .extend(store.list(&format!("{ROOT}/{}/{kind}/{cluster:016x}", class.letter()))?);
-        }
-        Ok(objects)
-    };
-    let manifests = list("manifest")?;
+    let manifests = list_manifests(store, Some(cluster), None)?;
+    let mut packs = Vec::new();
+    for class in RetentionClass::ALL {
+        packs.extend(store.list(&format!("{ROOT}/{}/data/{cluster:016x}", class.letter()))?);
+    }
     let now = trusted_now(store, &manifests, forget);
     let (failures, unread) = mpsc::channel();
     let on_failure =
@@ -136,7 +132,7 @@ fn prune_cluster(
     let mut sizes = HashMap::new();
     let mut keys = Vec::new();
     let mut beside: BTreeMap<OffsiteObjectKey, Vec<String>> = BTreeMap::new();
-    for found in manifests.into_iter().chain(list("data")?) {
+    for found in manifests.into_iter().chain(packs) {
         if let Some(key) = SidecarObjectKind::parse_any_subject(&found.name).filter(is_selected) {
             beside.entry(key).or_default().push(found.name);
         } else if let Some(key) = found.name.parse().ok().filter(is_selected) {

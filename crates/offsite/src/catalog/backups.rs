@@ -1,7 +1,7 @@
 //! Lists the off-site backups in a store from the names of their manifests, and determines when
 //! they were taken, correcting names that a wrong clock produced.
 
-use crate::catalog::filter::OffsiteFilter;
+use crate::catalog::filter::{OffsiteFilter, list_manifests};
 use crate::format::{OffsiteObjectKey, OffsiteObjectKind, SidecarObjectKind};
 use crate::store::{Store, StoreError, StoredObject};
 use jiff::{SignedDuration, Timestamp};
@@ -79,12 +79,11 @@ impl OffsiteBackup {
     }
 }
 
-#[derive(Default)]
 pub struct OffsiteListing {
     /// Newest first.
     pub copies: Vec<OffsiteBackup>,
     /// Manifests that are absent although their pack references exist.
-    pub missing: BTreeSet<OffsiteObjectKey>,
+    pub missing: Vec<OffsiteBackup>,
 }
 
 /// Lists the backups in a store, newest first.
@@ -92,19 +91,10 @@ pub fn list_backups(
     store: &dyn Store,
     whose: &OffsiteFilter<'_>,
 ) -> Result<Vec<OffsiteBackup>, StoreError> {
-    Ok(list_backups_and_missing(store, whose)?.copies)
-}
-
-/// Lists the backups in a store, and the manifests that are missing.
-pub fn list_backups_and_missing(
-    store: &dyn Store,
-    whose: &OffsiteFilter<'_>,
-) -> Result<OffsiteListing, StoreError> {
-    let mut objects = Vec::new();
-    for dir in whose.manifest_dirs(store)? {
-        objects.extend(store.list(&dir)?);
-    }
-    Ok(OffsiteListing::new(&objects, Timestamp::now()))
+    let objects = list_manifests(store, whose.cluster, whose.node)?;
+    let mut copies = OffsiteListing::new(&objects, Timestamp::now()).copies;
+    copies.retain(|copy| whose.matches(&copy.key.lineage));
+    Ok(copies)
 }
 
 impl OffsiteListing {
@@ -127,6 +117,8 @@ impl OffsiteListing {
             copy.is_marked = marked.contains(&copy.key);
             missing.remove(&copy.key);
         }
+        let announced = |key| OffsiteBackup::new(key, 0, None);
+        let missing = missing.into_iter().filter_map(announced).collect();
         OffsiteListing { copies, missing }
     }
 }

@@ -33,6 +33,9 @@ pub struct ClusterHistory {
     pub successor: Option<Succession>,
 }
 
+/// A node history with the cluster history that it belongs to.
+type Member<'c> = (&'c ClusterHistory, &'c NodeHistory);
+
 /// How a cluster history was replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Succession {
@@ -49,17 +52,15 @@ impl Catalog {
         groups.sort_by_key(|nodes| start(nodes));
         let mut groups: Vec<_> = (1..).zip(groups).collect();
         groups.sort_by_key(|(_, nodes)| end(nodes));
-        let histories = (0..)
-            .zip(groups)
-            .map(|(id, (number, nodes))| ClusterHistory {
-                id,
-                number,
-                nodes,
-                successor: None,
-            });
-        let mut catalog = Catalog {
-            histories: histories.collect(),
-        };
+        let histories = groups.into_iter().enumerate();
+        let histories = histories.map(|(id, (number, nodes))| ClusterHistory {
+            id,
+            number,
+            nodes,
+            successor: None,
+        });
+        let histories = histories.collect();
+        let mut catalog = Catalog { histories };
         for id in 0..catalog.histories.len() {
             for (old, succession) in catalog.find_predecessors(id) {
                 if let Some(old) = catalog.histories.get_mut(old) {
@@ -70,8 +71,7 @@ impl Catalog {
         catalog
     }
 
-    /// Returns every node history with the cluster history that it belongs to.
-    pub fn nodes(&self) -> impl Iterator<Item = (&ClusterHistory, &NodeHistory)> + Clone {
+    pub fn nodes(&self) -> impl Iterator<Item = Member<'_>> + Clone {
         let all = self.histories.iter();
         all.flat_map(|history| history.nodes.iter().map(move |node| (history, node)))
     }
@@ -80,6 +80,10 @@ impl Catalog {
     pub fn successors(&self, old: &ClusterHistory) -> impl Iterator<Item = &ClusterHistory> {
         let next = |old: &ClusterHistory| self.histories.get(old.successor?.by);
         std::iter::successors(next(old), move |old| next(old))
+    }
+
+    pub fn leads_to(&self, old: &ClusterHistory, new: &ClusterHistory) -> bool {
+        self.successors(old).any(|later| later.id == new.id)
     }
 
     /// Returns the last successor of `old`, or else `old` itself.
@@ -110,85 +114,67 @@ impl Catalog {
         open.unwrap_or(self.current(old))
     }
 
-    /// Returns the IDs of the histories that the history `id` replaced.
-    fn find_predecessors(&self, id: usize) -> Vec<(usize, Succession)> {
-        let Some(new) = self.histories.get(id) else {
+    /// Returns the IDs of the histories that the history `by` replaced.
+    fn find_predecessors(&self, by: usize) -> Vec<(usize, Succession)> {
+        let Some((earlier, [new, ..])) = self.histories.split_at_checked(by) else {
             return Vec::new();
         };
-        let mut found = Vec::new();
+        let outlasted = |old: &ClusterHistory| Some((old.id, old.gives_way_to(new)?));
+        let mut found: Vec<_> = earlier.iter().filter_map(outlasted).collect();
         for node in &new.nodes {
-            let parent = self.nodes().find(|(_, old)| node.parent == Some(old.id));
-            let namesakes = self.nodes().filter(|(_, old)| {
-                old.end() < node.start && (old.shares_node(node) || old.shares_member(node))
-            });
-            // A new disk names no parent, and a rolled-back one has forgotten the latest.
-            let is_possible = |(history, old): &(&ClusterHistory, &NodeHistory)| match parent {
-                Some((parent, _)) => {
-                    node.is_fork && self.successors(parent).any(|later| later.id == history.id)
-                }
-                None => node.after.as_ref().is_none_or(|after| {
-                    after.lineage.cluster == old.cluster_id() && old.uid() == node.uid()
-                }),
-            };
-            let possible = namesakes.clone().filter(is_possible);
-            // If two clusters used the name at once, only their IDs show whose disk this is.
-            let likeness = |old: &NodeHistory| {
-                (
-                    old.uid() == node.uid(),
-                    old.cluster_id() == node.cluster_id(),
-                )
-            };
-            let has_rival = |old: &NodeHistory| {
-                possible.clone().any(|(history, other)| {
-                    history.successor.is_none()
-                        && history.nodes.iter().all(|own| own.id != old.id)
-                        && other.overlaps(old)
-                        && likeness(other) == likeness(old)
-                })
-            };
-            let latest = possible.clone().max_by_key(|(history, old)| {
-                (
-                    history.successor.map_or(likeness(old), |_| (false, false)),
-                    old.end(),
-                )
-            });
-            // Data without a quorum can be arbitrarily old.
-            let latest = latest.filter(|(_, old)| {
-                !has_rival(old) && (node.quorum.is_some() || old.quorum.is_none())
-            });
-            // A history can be so short that only its final backup was uploaded.
-            let ended = namesakes.filter(|(_, old)| old.has_ended);
-            for (history, old) in parent.into_iter().chain(latest).chain(ended) {
+            for (history, old) in self.earlier_on_same_node(node) {
                 // Members can rejoin a restored cluster one by one, or return to their own. But a
                 // machine that moves to another running cluster does not make that a successor.
-                let is_rejoin = node.parent == Some(old.id)
-                    && (old.uid() == node.uid()
-                        || new.nodes.iter().any(|own| old.parent == Some(own.id)));
-                let at = if is_rejoin {
-                    node.start
-                } else {
-                    start(&new.nodes)
+                let has_returned = new.nodes.iter().any(|own| old.parent == Some(own.id));
+                let is_rejoin =
+                    node.parent == Some(old.id) && (old.uid() == node.uid() || has_returned);
+                let succession = Succession {
+                    at: if is_rejoin { node.start } else { new.start() },
+                    by,
+                    may_continue: node.may_continue(old),
                 };
-                if history.id < id && end(&history.nodes) < at {
-                    let may_continue = node.may_continue(old);
-                    found.push((
-                        history.id,
-                        Succession {
-                            at,
-                            by: id,
-                            may_continue,
-                        },
-                    ));
+                if history.id < by && end(&history.nodes) < succession.at {
+                    found.push((history.id, succession));
                 }
             }
         }
-        found.extend(
-            self.histories
-                .iter()
-                .take(id)
-                .filter_map(|old| Some((old.id, old.gives_way_to(new)?))),
-        );
         found
+    }
+
+    /// Returns what the machine of `node` was backing up before.
+    fn earlier_on_same_node(&self, node: &NodeHistory) -> Vec<Member<'_>> {
+        let parent = self.nodes().find(|(_, old)| node.parent == Some(old.id));
+        let namesakes = self.nodes().filter(|(_, old)| {
+            old.end() < node.start && (old.shares_node(node) || old.shares_member(node))
+        });
+        // A new disk names no parent, and a rolled-back one has forgotten the latest.
+        let is_possible = |(history, old): &Member<'_>| match (parent, &node.after) {
+            (Some((parent, _)), _) => node.is_fork && self.leads_to(parent, history),
+            (None, Some(after)) => old.identity() == (after.lineage.cluster, node.uid()),
+            (None, None) => true,
+        };
+        let mut possible = namesakes.clone().filter(is_possible);
+        // If two clusters used the name at once, only their IDs show whose disk this is.
+        let likeness = |(history, old): &Member<'_>| {
+            let has_same_id = old.cluster_id() == node.cluster_id();
+            history
+                .successor
+                .is_none()
+                .then_some((old.uid() == node.uid(), has_same_id))
+        };
+        let rank = |old: &Member<'_>| (likeness(old).unwrap_or_default(), old.1.end());
+        let latest = possible.clone().max_by_key(rank).filter(|old| {
+            let is_rival = |other: Member<'_>| {
+                other.0.id != old.0.id
+                    && other.1.overlaps(old.1)
+                    && likeness(&other) == Some(rank(old).0)
+            };
+            // Data without a quorum can be arbitrarily old.
+            !possible.any(is_rival) && (node.quorum.is_some() || old.1.quorum.is_none())
+        });
+        // A history can be so short that only its final backup was uploaded.
+        let ended = namesakes.filter(|(_, old)| old.has_ended);
+        parent.into_iter().chain(latest).chain(ended).collect()
     }
 }
 
@@ -209,13 +195,8 @@ impl ClusterHistory {
     /// and that of a restore that was undone before its first regular upload.
     fn gives_way_to(&self, new: &Self) -> Option<Succession> {
         let has_no_quorum = self.nodes.iter().all(|own| own.quorum.is_none());
-        let is_undone = self.nodes.iter().all(|own| own.has_ended)
-            && self.backups().all(|own| own.key.is_final_backup());
-        let mut pairs = self
-            .nodes
-            .iter()
-            .flat_map(|old| new.nodes.iter().map(move |peer| (old, peer)));
-        let (old, peer) = pairs.find(|(old, peer)| {
+        let is_undone = self.backups().all(|own| own.key.is_final_backup());
+        let (old, peer) = pairs(&self.nodes, &new.nodes).find(|(old, peer)| {
             peer.quorum.is_some()
                 && peer.uid() == old.uid()
                 && (has_no_quorum && peer.cluster_id() == old.cluster_id()
@@ -263,29 +244,24 @@ fn end(nodes: &[NodeHistory]) -> Timestamp {
     quorums.max().unwrap_or_else(|| start(nodes))
 }
 
+fn pairs<'t, T>(one: &'t [T], other: &'t [T]) -> impl Iterator<Item = (&'t T, &'t T)> {
+    one.iter().flat_map(|a| other.iter().map(move |b| (a, b)))
+}
+
+/// Members that had a quorum at the same time are one cluster, unless they conflict.
 fn group_members(mut nodes: Vec<NodeHistory>) -> Vec<Vec<NodeHistory>> {
     let agree = |a: &NodeHistory, b: &NodeHistory| !a.conflicts_with(b, MAX_NODE_SKEW);
     // If a member exists twice, a node that agrees with both could belong to either.
-    let twins: Vec<_> = nodes
-        .iter()
-        .filter(|a| nodes.iter().any(|b| a.is_twin_of(b)))
-        .collect();
-    let is_contested = |node: &&NodeHistory| {
-        let peers: Vec<_> = twins
-            .iter()
-            .filter(|twin| !twin.shares_member(node) && agree(node, twin))
-            .collect();
-        peers.iter().any(|a| peers.iter().any(|b| a.is_twin_of(b)))
-    };
-    let contested: Vec<_> = nodes
-        .iter()
-        .filter(is_contested)
-        .map(|node| node.id)
-        .collect();
+    let has_twin = |node: &&NodeHistory| nodes.iter().any(|other| node.is_twin_of(other));
+    let twins: Vec<_> = nodes.iter().filter(has_twin).collect();
+    let contested = nodes.iter().filter(|node| {
+        let mut peers = twins.clone();
+        peers.retain(|twin| !twin.shares_member(node) && agree(node, twin));
+        pairs(&peers, &peers).any(|(a, b)| a.is_twin_of(b))
+    });
+    let contested: Vec<_> = contested.map(|node| node.id).collect();
     let alone = nodes.extract_if(.., |node| contested.contains(&node.id));
     let alone: Vec<_> = alone.map(|node| vec![node]).collect();
-
-    // Members that had a quorum at the same time are one cluster, unless they conflict.
     nodes.sort_by_key(|node| Reverse(node.end()));
     let mut groups: Vec<Vec<NodeHistory>> = Vec::new();
     for node in nodes {
@@ -298,38 +274,28 @@ fn group_members(mut nodes: Vec<NodeHistory>) -> Vec<Vec<NodeHistory>> {
             None => groups.push(vec![node]),
         }
     }
+    merge_consecutive(groups).into_iter().chain(alone).collect()
+}
 
-    // The members' first backups do not overlap yet. With less evidence, the test is stricter.
+/// Joins members whose first backups do not overlap yet. With less evidence, the test is stricter.
+fn merge_consecutive(mut groups: Vec<Vec<NodeHistory>>) -> Vec<Vec<NodeHistory>> {
     groups.sort_by_key(|group| start(group));
     let mut merged: Vec<Vec<NodeHistory>> = Vec::new();
     for group in groups {
-        let identity = |group: &[NodeHistory]| {
-            let node = group.first()?;
-            Some((node.cluster_id(), node.uid().cloned(), node.is_empty()))
-        };
-        let own = identity(&group);
-        let mut related = merged
-            .iter_mut()
-            .rev()
-            .filter(|other| identity(other) == own);
+        let mut related = merged.iter_mut().rev().filter(|other| {
+            pairs(other, &group)
+                .any(|(a, b)| a.identity() == b.identity() && a.is_empty() == b.is_empty())
+        });
         let (before, is_only) = (related.next(), related.next().is_none());
-        let fits = |old: &NodeHistory, new: &NodeHistory| {
-            // A member without a quorum can have been left behind by any earlier history.
-            let is_plausible = match new.quorum {
-                Some(_) => !old.shares_member(new),
-                None => is_only,
-            };
-            is_plausible && !old.conflicts_with(new, SignedDuration::ZERO)
+        // A member without a quorum can have been left behind by any earlier history.
+        let fits = |(old, new): (&NodeHistory, &NodeHistory)| {
+            new.quorum.map_or(is_only, |_| !old.shares_member(new))
+                && !old.conflicts_with(new, SignedDuration::ZERO)
         };
-        match before.filter(|before| {
-            before
-                .iter()
-                .all(|old| group.iter().all(|new| fits(old, new)))
-        }) {
+        match before.filter(|before| pairs(before, &group).all(fits)) {
             Some(before) => before.extend(group),
             None => merged.push(group),
         }
     }
-    merged.extend(alone);
     merged
 }

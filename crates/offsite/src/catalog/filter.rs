@@ -2,7 +2,7 @@
 //! hold the backups of a thousand nodes.
 
 use crate::format::{ROOT, RetentionClass, UploadLineage, UploadLineageId};
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, StoredObject};
 use std::collections::BTreeSet;
 
 /// Selects backups by node and cluster. The default matches all.
@@ -22,28 +22,29 @@ impl OffsiteFilter<'_> {
                 .cluster
                 .is_none_or(|cluster| cluster == lineage.cluster)
     }
+}
 
-    /// Returns directories that contain all matching manifests, and possibly others.
-    pub fn manifest_dirs(&self, store: &dyn Store) -> Result<Vec<String>, StoreError> {
-        let mut dirs = Vec::new();
-        for class in RetentionClass::ALL {
-            let root = format!("{ROOT}/{}/manifest", class.letter());
-            let of_clusters = match (self.cluster, self.node) {
-                (Some(cluster), _) => vec![format!("{root}/{cluster:016x}")],
-                (None, Some(_)) => store.list_dirs(&root)?,
-                (None, None) => vec![root],
-            };
-            let Some(node) = self.node else {
-                dirs.extend(of_clusters);
-                continue;
-            };
-            for cluster in of_clusters {
-                let of_nodes = store.list_dirs(&cluster)?.into_iter();
-                dirs.extend(of_nodes.filter(|dir| parse_node_name(dir) == Some(node)));
+/// Lists the manifests and their companions: all, those of a cluster, or those of one of its nodes.
+pub(crate) fn list_manifests(
+    store: &dyn Store,
+    cluster: Option<u64>,
+    node: Option<&str>,
+) -> Result<Vec<StoredObject>, StoreError> {
+    let mut objects = Vec::new();
+    let below = cluster.map(|id| format!("/{id:016x}")).unwrap_or_default();
+    for class in RetentionClass::ALL {
+        let dir = format!("{ROOT}/{}/manifest{below}", class.letter());
+        if cluster.and(node).is_none() {
+            objects.extend(store.list(&dir)?);
+            continue;
+        }
+        for dir in store.list_dirs(&dir)? {
+            if parse_node_name(&dir) == node {
+                objects.extend(store.list(&dir)?);
             }
         }
-        Ok(dirs)
     }
+    Ok(objects)
 }
 
 fn parse_node_name(dir: &str) -> Option<&str> {
@@ -102,19 +103,10 @@ mod tests {
             let name = format!("{ROOT}/{prefix}/20270102T150405Z/x.age");
             store.put(&name, "x".into()).unwrap();
         }
-        let dirs = |node, cluster| {
-            let whose = OffsiteFilter {
-                node,
-                cluster,
-                lineage: None,
-            };
-            whose.manifest_dirs(&*store).unwrap()
-        };
-        assert_eq!(dirs(Some("a-1"), None).len(), 2);
-        let expected = "lifeboat1/h/manifest/0000000000000002/a-0000000000000001";
-        assert_eq!(dirs(Some("a"), None), [expected]);
-        assert_eq!(dirs(Some("a"), Some(1)), [""; 0]);
-        assert_eq!(dirs(None, None).len(), RetentionClass::ALL.len());
+        let count = |cluster, node| list_manifests(&*store, cluster, node).unwrap().len();
+        assert_eq!(count(Some(2), Some("a")), 1);
+        assert_eq!(count(Some(1), Some("a")), 0);
+        assert_eq!((count(Some(2), None), count(None, None)), (2, 3));
         assert_eq!(list_clusters(&*store).unwrap(), BTreeSet::from([1, 2, 3]));
         let of_nodes =
             |name: &str| list_clusters_with_nodes(&*store, &BTreeSet::from([name.into()]));

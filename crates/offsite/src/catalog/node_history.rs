@@ -170,19 +170,18 @@ impl NodeHistory {
     }
 
     fn has_backup_after(&self, manifest: &OffsiteObjectKey) -> bool {
-        let is_later = |own: &LineageSegment| {
-            let last = &own.last.key;
+        let is_later = |last: &OffsiteObjectKey| {
             last.kind != manifest.kind
                 && (last.lineage != manifest.lineage
                     || last.backup_name() >= manifest.backup_name())
         };
-        let mut same_lineage = self
-            .segments()
-            .filter(|own| own.last.key.lineage == manifest.lineage);
-        is_later(&self.tip) || same_lineage.any(is_later)
+        let mut ends = self.segments().map(|own| &own.last.key);
+        is_later(&self.last().key)
+            || ends.any(|end| end.lineage == manifest.lineage && is_later(end))
     }
 
     fn push(&mut self, mut segment: LineageSegment) {
+        self.has_ended |= segment.last.key.is_final_backup();
         if !segment.last.key.is_final_backup() || segment.last.backup > self.last().backup {
             std::mem::swap(&mut self.tip, &mut segment);
         }
@@ -215,10 +214,8 @@ impl NodeHistory {
 
 /// Returns the node history that has `manifest` or, if that has expired, its predecessors.
 fn find_owner<'n>(all: &'n [NodeHistory], manifest: &OffsiteObjectKey) -> Option<&'n NodeHistory> {
-    let owners = all
-        .iter()
-        .filter(|own| own.has_lineage(manifest.lineage.id));
-    owners.max_by_key(|own| {
+    let has_lineage = |own: &&NodeHistory| own.has_lineage(manifest.lineage.id);
+    all.iter().filter(has_lineage).max_by_key(|own| {
         let keys = own.backups().map(|backup| &backup.key);
         let keys = keys.filter(|key| key.lineage == manifest.lineage && key.kind <= manifest.kind);
         keys.map(|key| &key.kind).max()
@@ -241,61 +238,64 @@ fn take_next(pending: &mut Vec<LineageSegment>) -> Option<LineageSegment> {
 /// a rollback there are later ones, so the chain breaks even if the node noticed nothing.
 pub(super) fn chain(mut segments: Vec<LineageSegment>) -> Vec<NodeHistory> {
     segments.sort_by_cached_key(|own| {
-        let is_final = own.last.key.is_final_backup();
-        (
-            is_final,
-            own.first_time(),
-            own.last.named_at,
-            own.after().is_none(),
-        )
+        let (is_final, is_root) = (own.last.key.is_final_backup(), own.after().is_none());
+        (is_final, own.first_time(), own.last.named_at, is_root)
     });
     let mut all: Vec<NodeHistory> = Vec::new();
     while let Some(segment) = take_next(&mut segments) {
-        let is_final = segment.last.key.is_final_backup();
-        let label = segment.label();
-        let after = segment.after().cloned();
-        let parent = after.as_ref().and_then(|after| find_owner(&all, after));
-        let extended = match parent.zip(after.as_ref()) {
-            Some((parent, after)) => {
-                (segment.continues() && !parent.has_backup_after(after)).then_some(parent)
-            }
+        let (after, is_final) = (segment.after(), segment.last.key.is_final_backup());
+        let parent = after.and_then(|after| find_owner(&all, after));
+        let forked = parent.filter(|own| after.is_some_and(|after| own.has_backup_after(after)));
+        let extended = match parent {
+            Some(_) => parent.filter(|_| segment.continues() && forked.is_none()),
             None => all.iter().find(|own| own.is_repeated_by(&segment)),
         };
         let extended = extended.or_else(|| is_final.then(|| find_ended(&all, &segment))?);
-        if let Some(extended) = extended.map(|own| own.id).and_then(|id| all.get_mut(id)) {
-            extended.has_ended |= is_final;
-            extended.push(segment);
-            continue;
+        match extended.map(|own| own.id) {
+            Some(id) => {
+                if let Some(extended) = all.get_mut(id) {
+                    extended.push(segment);
+                }
+            }
+            None => all.push(NodeHistory {
+                id: all.len(),
+                start: start_of(&segment, parent, forked, &all),
+                parent: parent.map(|parent| parent.id),
+                is_fork: forked.is_some(),
+                after: after.cloned(),
+                tip: segment,
+                earlier: Vec::new(),
+                quorum: None,
+                has_ended: is_final,
+            }),
         }
-        let parent = after.as_ref().and_then(|after| find_owner(&all, after));
-        // After a rollback, the disk remembers a beginning that belongs to an earlier history.
-        let began = label.and_then(|label| label.began).filter(|began| {
-            let is_copy = parent.is_some_and(|own| segment.continues() || *began < own.start);
-            let mut labeled = all.iter().filter(|own| own.label().is_some());
-            !is_copy && !labeled.any(|own| own.has_same_origin(&segment))
-        });
-        let forked = parent.filter(|own| after.as_ref().is_some_and(|at| own.has_backup_after(at)));
-        let start = began.unwrap_or(Timestamp::MAX).min(segment.first_time());
-        // A rolled-back disk can first upload a backup that it took before the rollback.
-        let reopened = label.and_then(|label| label.opened_at).filter(|at| {
-            forked.is_some_and(|own| start < own.last().created && own.last().created < *at)
-        });
-        all.push(NodeHistory {
-            id: all.len(),
-            start: reopened.unwrap_or(start),
-            parent: parent.map(|parent| parent.id),
-            is_fork: forked.is_some(),
-            after,
-            tip: segment,
-            earlier: Vec::new(),
-            quorum: None,
-            has_ended: is_final,
-        });
     }
     for history in &mut all {
         history.quorum = history.last_quorum();
     }
     all
+}
+
+/// Returns when the history that begins with `segment` started.
+fn start_of(
+    segment: &LineageSegment,
+    parent: Option<&NodeHistory>,
+    forked: Option<&NodeHistory>,
+    all: &[NodeHistory],
+) -> Timestamp {
+    let label = segment.label();
+    // After a rollback, the disk remembers a beginning that belongs to an earlier history.
+    let began = label.and_then(|label| label.began).filter(|began| {
+        let is_copy = parent.is_some_and(|own| segment.continues() || *began < own.start);
+        let mut labeled = all.iter().filter(|own| own.label().is_some());
+        !is_copy && !labeled.any(|own| own.has_same_origin(segment))
+    });
+    let start = began.unwrap_or(Timestamp::MAX).min(segment.first_time());
+    // It can also first upload a backup that it took before the rollback.
+    match forked.zip(label.and_then(|label| label.opened_at)) {
+        Some((own, at)) if start < own.last().created && own.last().created < at => at,
+        _ => start,
+    }
 }
 
 /// Returns the history that a final backup ends, unless a clone or rollback makes that uncertain.
@@ -306,13 +306,9 @@ fn find_ended<'n>(all: &'n [NodeHistory], segment: &LineageSegment) -> Option<&'
     let candidates = all.iter().filter(is_candidate);
     let ended = candidates.clone().max_by_key(|own| own.start)?;
     let is_alone = |own: &NodeHistory| own.id == ended.id || own.last().created < ended.start;
+    let ids: Vec<_> = candidates.clone().map(|own| Some(own.id)).collect();
     let has_fork = |own: &NodeHistory| {
-        own.is_fork
-            && own.start >= ended.start
-            && own.id != ended.id
-            && candidates
-                .clone()
-                .any(|parent| own.parent == Some(parent.id))
+        own.is_fork && own.start >= ended.start && own.id != ended.id && ids.contains(&own.parent)
     };
     // It is an earlier backup if the last one has become corrupt.
     let is_in_order = if ended.last().backup < last.backup {

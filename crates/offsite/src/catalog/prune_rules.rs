@@ -61,11 +61,11 @@ impl Catalog {
                 if new.id == history.id {
                     return own.shares_node(node);
                 }
-                let mut successors = self.successors(history);
+
                 // Unrelated servers with default addresses have the same IDs, so the name must match.
                 history.nodes.iter().any(|old| own.shares_node(old))
                     && self.is_closed(history)
-                    && successors.any(|later| later.id == new.id)
+                    && self.leads_to(history, new)
             })
         };
         // The expired manifests that remain, with their packs.

@@ -21,6 +21,12 @@ pub struct BackupRequest<'r> {
     pub not_above: Option<i64>,
 }
 
+impl BackupRequest<'_> {
+    pub(crate) fn is_in_time(&self, backup: &OffsiteBackup) -> bool {
+        self.not_after.is_none_or(|time| backup.created <= time)
+    }
+}
+
 /// A backup with its place in the catalog.
 #[derive(Debug, Clone, Copy)]
 pub struct CatalogEntry<'c> {
@@ -60,26 +66,18 @@ impl Catalog {
         if request.name.is_none() && entries.iter().any(|entry| !entry.history.is_empty()) {
             entries.retain(|entry| !entry.history.is_empty());
         }
-        let mut best = BTreeMap::new();
-        for entry in &entries {
-            best.entry(entry.history.id).or_insert(*entry);
-        }
-        let is_head = |entry: &&CatalogEntry<'_>| {
+        let mut best = entries.clone();
+        best.sort_by_key(|entry| entry.history.id);
+        best.dedup_by_key(|entry| entry.history.id);
+        let matching: BTreeSet<_> = best.iter().map(|entry| entry.history.id).collect();
+        let is_current = |entry: &&CatalogEntry<'_>| {
             let mut successors = self.successors(entry.history);
-            request.name.is_some() || !successors.any(|new| best.contains_key(&new.id))
+            request.name.is_some() || !successors.any(|new| matching.contains(&new.id))
         };
-        let heads: Vec<_> = best.values().filter(is_head).copied().collect();
-        let Some(head) = heads.first().copied() else {
-            return Resolution::NotFound;
-        };
-        let is_current =
-            |entry: &CatalogEntry<'_>| heads.iter().any(|head| head.history.id == entry.history.id);
         // Ages count up to the cluster's newest backup, so an outage does not change the answer.
         let mut newest = BTreeMap::new();
-        for entry in entries.iter().filter(|entry| is_current(entry)) {
-            let time = newest
-                .entry(self.current(entry.history).id)
-                .or_insert(Timestamp::MIN);
+        for entry in entries.iter().filter(is_current) {
+            let time = newest.entry(self.current(entry.history).id).or_default();
             *time = entry.backup.created.min(entry.node.end()).max(*time);
         }
         let is_within = |entry: &CatalogEntry<'_>, period| {
@@ -87,19 +85,15 @@ impl Catalog {
             let times = now.zip(self.replaced_at(entry.history));
             times.is_none_or(|(now, replaced)| now.duration_since(replaced) < period)
         };
-        let is_open =
-            |entry: &CatalogEntry<'_>| is_current(entry) || is_within(entry, SETTLED_AFTER);
-        let open = || best.values().filter(|entry| is_open(entry));
-        let nodes = || open().flat_map(|entry| &entry.history.nodes);
-        let has_twin = |node: &NodeHistory| {
-            best.values()
-                .flat_map(|entry| &entry.history.nodes)
-                .any(|other| node.is_twin_of(other))
-        };
-        let default = match open().count() {
-            _ if nodes().any(has_twin) => None,
-            1 => Some(head),
-            _ if heads.len() > 1 || nodes().any(|node| node.label().is_none()) => None,
+        let is_open = |own: &CatalogEntry<'_>| is_current(&own) || is_within(own, SETTLED_AFTER);
+        let open: Vec<_> = best.iter().copied().filter(is_open).collect();
+        let has_twin = |node: &NodeHistory| members(&best).any(|other| node.is_twin_of(other));
+        let default = match open.as_slice() {
+            [] => return Resolution::NotFound,
+            _ if members(&open).any(has_twin) => None,
+            [only] => Some(*only),
+            _ if open.iter().filter(is_current).count() > 1 => None,
+            _ if members(&open).any(|node| node.label().is_none()) => None,
             _ => self.with_most_data(&best),
         };
         let is_default = |entry: &CatalogEntry<'_>| {
@@ -154,59 +148,30 @@ impl Catalog {
         request: &BackupRequest<'_>,
         chosen: CatalogEntry<'_>,
     ) -> Option<&OffsiteBackup> {
-        let offered = self
-            .ranked(request)
-            .into_iter()
-            .filter(|own| !own.history.is_empty());
-        let offered: BTreeSet<_> = offered.map(|entry| entry.history.id).collect();
-        let later = self.nodes().filter(|(history, node)| {
-            let is_later =
-                history.id > chosen.history.id && node.cluster_id() == chosen.node.cluster_id();
+        let (own, mut offered) = (chosen.history, self.ranked(request));
+        offered.retain(|entry| !entry.history.is_empty());
+        let offered: BTreeSet<_> = offered.iter().map(|entry| entry.history.id).collect();
+        let others = self.nodes().filter(|(other, node)| {
+            let is_later = other.id > own.id
+                && (node.cluster_id() == chosen.node.cluster_id() || self.leads_to(own, other));
             // A clone that uploads first takes over the original's lineage ID.
             let is_clone = node.is_fork && node.parent == Some(chosen.node.id);
-            let is_just_replaced = self.first_open(history).id == history.id
-                && self
-                    .successors(history)
-                    .any(|new| new.id == chosen.history.id);
-            history.id != chosen.history.id && (is_later || is_clone || is_just_replaced)
+            let is_open = self.first_open(other).id == other.id && self.leads_to(other, own);
+            !offered.contains(&other.id) && (is_later || is_clone || is_open)
         });
-        let later = later
-            .map(|(history, _)| history)
-            .chain(self.successors(chosen.history));
-        let backups = later
-            .filter(|own| !offered.contains(&own.id))
-            .flat_map(ClusterHistory::backups);
-        let backups = backups.filter(|own| request.not_after.is_none_or(|at| own.created <= at));
+        let backups = others.flat_map(|(other, _)| other.backups());
+        let backups = backups.filter(|backup| request.is_in_time(backup));
         backups.max_by_key(|backup| backup.created)
     }
 
     /// Returns the backups that match the request, highest revision first.
     fn ranked(&self, request: &BackupRequest<'_>) -> Vec<CatalogEntry<'_>> {
         let mut entries = self.entries(&request.filter);
-        entries.retain(|entry| {
-            request
-                .not_after
-                .is_none_or(|time| entry.backup.created <= time)
-        });
+        entries.retain(|entry| request.is_in_time(entry.backup));
         if let Some(name) = request.name {
-            let has_name = |entry: &CatalogEntry<'_>| entry.backup.has_name(name);
-            let (named, mut others): (Vec<_>, Vec<_>) = entries.into_iter().partition(has_name);
-            entries = named;
-            // `list` shows one name for the backups of all nodes in a row.
-            if request.filter.node.is_some() {
-                others.retain(|other| entries.iter().all(|own| own.history.id != other.history.id));
-                for history in &self.histories {
-                    let mut rows = group_into_rows(history.backups().collect());
-                    rows.retain(|row| row.iter().any(|backup| backup.has_name(name)));
-                    entries.extend(others.iter().filter(|other| {
-                        other.history.id == history.id
-                            && rows
-                                .iter()
-                                .flatten()
-                                .any(|own| own.is_same_backup(other.backup))
-                    }));
-                }
-            }
+            let histories = entries.chunk_by(|a, b| a.history.id == b.history.id);
+            let by_row = request.filter.node.is_some();
+            entries = histories.flat_map(|all| named(all, name, by_row)).collect();
         }
         // Among uploads of one backup, the lineage that `list` shows stays first.
         entries.sort_by_key(|CatalogEntry { backup, .. }| {
@@ -216,32 +181,25 @@ impl Catalog {
     }
 
     /// Makes the one guess that remains: on the first day after a reset or restore, scripts get the
-    /// same history as they would from local backups. `best` is by history ID.
-    fn with_most_data<'c>(
-        &self,
-        best: &BTreeMap<usize, CatalogEntry<'c>>,
-    ) -> Option<CatalogEntry<'c>> {
-        let candidates = best.values().filter_map(|entry| {
+    /// same history as they would from local backups.
+    fn with_most_data<'c>(&self, best: &[CatalogEntry<'c>]) -> Option<CatalogEntry<'c>> {
+        let candidates = (0..).zip(best).filter_map(|(sequence, entry)| {
             let mut line = std::iter::once(entry.history).chain(self.successors(entry.history));
             let last = line.find(|own| own.successor.is_none_or(|next| !next.may_continue))?;
             // A history that resumes when a restore is undone is as old as it was before.
+            let (node, label) = (entry.node, entry.node.label()?);
             let is_undone = |old: &CatalogEntry<'_>| {
-                old.history
-                    .successor
-                    .is_some_and(|next| next.by == entry.history.id)
-                    && old.node.cluster_id() != entry.node.cluster_id()
+                old.history.successor.map(|next| next.by) == Some(entry.history.id)
+                    && old.node.cluster_id() != node.cluster_id()
             };
-            let resumed = entry
-                .node
-                .label()?
-                .began
-                .filter(|_| !entry.node.is_fork && best.values().any(is_undone));
+            let is_resumed = !node.is_fork && best.iter().any(is_undone);
+            let resumed = label.began.filter(|_| is_resumed);
             Some(BackupCandidate {
-                sequence: entry.history.id as u64,
+                sequence,
                 started_at: entry.backup.created.min(entry.node.end()),
                 revision: entry.backup.reached,
                 cluster_uid: entry.node.uid().cloned(),
-                keys: entry.node.label()?.keys,
+                keys: label.keys,
                 incarnation: Some(last.id),
                 recorded_incarnation: Some(RecordedIncarnation {
                     since: resumed.unwrap_or(Timestamp::MAX).min(entry.history.start()),
@@ -253,11 +211,10 @@ impl Catalog {
         });
         let candidates: Vec<_> = candidates.collect();
         let latest = select_latest(&candidates, |backup| backup.cluster_uid.clone())?;
-        let same = candidates
-            .iter()
-            .filter(|own| own.incarnation == latest.best.incarnation);
-        let same = same.max_by_key(|own| own.revision)?;
-        best.get(&(same.sequence as usize)).copied()
+        let is_same = |own: &&BackupCandidate| own.incarnation == latest.best.incarnation;
+        let same = candidates.iter().filter(is_same);
+        best.get(same.max_by_key(|own| own.revision)?.sequence as usize)
+            .copied()
     }
 
     /// Returns each node's newest backup or, with `all`, also the other unexpired ones. The count
@@ -282,4 +239,23 @@ impl Catalog {
         });
         (entries.iter().map(|entry| entry.backup).collect(), expired)
     }
+}
+
+fn members<'c>(entries: &[CatalogEntry<'c>]) -> impl Iterator<Item = &'c NodeHistory> {
+    entries.iter().flat_map(|entry| &entry.history.nodes)
+}
+
+/// Returns the entries of one history that have a name. `list` shows one name for the backups of
+/// all nodes in a row, so with `by_row`, that name counts too.
+fn named<'c>(entries: &[CatalogEntry<'c>], name: &str, by_row: bool) -> Vec<CatalogEntry<'c>> {
+    let has_name = |entry: &&CatalogEntry<'_>| entry.backup.has_name(name);
+    let (named, mut others): (Vec<_>, Vec<_>) = entries.iter().partition(has_name);
+    let Some(first) = entries.first().filter(|_| by_row && named.is_empty()) else {
+        return named;
+    };
+    let mut rows = group_into_rows(first.history.backups().collect());
+    rows.retain(|row| row.iter().any(|backup| backup.has_name(name)));
+    let row = rows.concat();
+    others.retain(|other| row.iter().any(|own| own.is_same_backup(other.backup)));
+    others
 }

@@ -163,40 +163,33 @@ impl ClusterBackup {
         conditions: &BTreeMap<&OffsiteObjectKey, Restorability>,
     ) -> Option<Self> {
         let newest = backup.iter().rev().max_by_key(|copy| copy.revision)?;
+        let copies = backup.iter().map(|copy| {
+            let (whole, loss, read_at) = match conditions.get(&copy.key) {
+                Some(Restorability::Whole { read_at }) => (Some(true), None, *read_at),
+                Some(Restorability::Lost(loss)) => (Some(false), Some(loss), None),
+                Some(Restorability::Unknown) | None => (None, None, None),
+            };
+            ListedNodeBackup {
+                former_cluster: previous.cloned(),
+                arrived_at: copy.arrived_at,
+                name: copy.backup.clone(),
+                node: copy.node().into(),
+                lineage: copy.key.lineage.id.to_string(),
+                revision: copy.revision,
+                expires: copy.key.expires,
+                encrypted: copy.key.encrypted,
+                whole,
+                problem: loss.map(|loss| format!("part of the backup {loss}")),
+                read_at,
+            }
+        });
         Some(ClusterBackup {
             name: newest.backup.clone(),
             cluster: format!("{:x}", newest.key.lineage.cluster),
             revision: newest.revision,
             life: history.number,
             created: backup.first()?.created,
-            copies: backup
-                .iter()
-                .map(|copy| {
-                    let condition = conditions.get(&copy.key).copied();
-                    let (whole, problem, read_at) = match condition {
-                        Some(Restorability::Whole { read_at }) => (Some(true), None, read_at),
-                        Some(Restorability::Lost(loss)) => (
-                            Some(false),
-                            Some(format!("part of the backup {loss}")),
-                            None,
-                        ),
-                        Some(Restorability::Unknown) | None => (None, None, None),
-                    };
-                    ListedNodeBackup {
-                        former_cluster: previous.cloned(),
-                        arrived_at: copy.arrived_at,
-                        name: copy.backup.clone(),
-                        node: copy.node().into(),
-                        lineage: copy.key.lineage.id.to_string(),
-                        revision: copy.revision,
-                        expires: copy.key.expires,
-                        encrypted: copy.key.encrypted,
-                        whole,
-                        problem,
-                        read_at,
-                    }
-                })
-                .collect(),
+            copies: copies.collect(),
         })
     }
 }

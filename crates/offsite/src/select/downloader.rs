@@ -5,7 +5,7 @@ use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::resolve::{BackupRequest, CatalogEntry, Resolution};
 use crate::catalog::restorability::{Restorability, check_restorability};
-use crate::download::backup::{fetch, load_manifest, load_metadata};
+use crate::download::backup::{fetch, load_manifest};
 use crate::download::error::FetchError;
 use crate::encryption::AgeIdentities;
 use crate::select::load_catalog::LoadedCatalog;
@@ -13,6 +13,7 @@ use crate::select::notice::{SelectionNotice, SelectionNoticeSink};
 use crate::store::Store;
 use disk::progress::ProgressMonitor;
 use jiff::SignedDuration;
+use policy::metadata::BackupMetadata;
 use repository::verify::report::VerifyReport;
 use restore::new_cluster::revision_bump::MIN_AUTO_BUMP;
 use std::collections::BTreeSet;
@@ -105,12 +106,11 @@ impl BackupDownloader<'_> {
             to,
         } = *self.options;
         let (store, backup) = (self.store, entry.backup);
+        let head = load_manifest(store, &backup.key, identities, signer)?.head;
         // The label that led here is unsigned, unlike its copy in the manifest.
         if self.request.name.is_none()
             && let Some(segment) = entry.node.segments().find(|own| own.last == *backup)
-            && let Some(signed) = load_manifest(store, &backup.key, identities, signer)?
-                .head
-                .label
+            && let Some(signed) = head.label
             && segment.label().is_some_and(|label| *label != signed)
         {
             return Err(FetchError::Label {
@@ -123,7 +123,8 @@ impl BackupDownloader<'_> {
             (self.notify)(SelectionNotice::StaleRevisionBump { seen, path });
         }
         if matches!(fetched, Ok(_) | Err(FetchError::AlreadyDownloaded { .. })) {
-            self.report_newer_data(entry);
+            let record = BackupMetadata::from_json(head.record.as_bytes());
+            self.report_newer_data(entry, record.is_ok_and(|record| record.linearized));
         }
         let (path, report) = fetched?;
         Ok(DownloadedBackup {
@@ -151,7 +152,7 @@ impl BackupDownloader<'_> {
     }
 
     /// Warns about every sign that more recent data exists than `entry` has.
-    fn report_newer_data(&self, entry: CatalogEntry<'_>) {
+    fn report_newer_data(&self, entry: CatalogEntry<'_>, had_quorum: bool) {
         let (request, notify, chosen) = (self.request, self.notify, entry.backup);
         if let Some(error) = &self.loaded.incomplete {
             notify(SelectionNotice::ListFailed(error));
@@ -164,8 +165,7 @@ impl BackupDownloader<'_> {
             .backups()
             .filter(|own| own.node() != chosen.node());
         let ahead: Vec<_> = peers.filter(|own| own.reached > chosen.reached).collect();
-        let record = load_metadata(self.store, &chosen.key, self.options.identities);
-        if record.is_some_and(|record| !record.linearized) {
+        if !had_quorum {
             let distance = |own: &&OffsiteBackup| own.created.duration_since(chosen.created).abs();
             notify(SelectionNotice::NoQuorum {
                 copy: chosen,
@@ -173,11 +173,15 @@ impl BackupDownloader<'_> {
                 store: &self.store.name(),
             });
         }
+        if request.name.is_none()
+            && let Some(other) = self.loaded.catalog.excluded_alternative(request, entry)
+        {
+            notify(SelectionNotice::OtherHistory { chosen, other });
+        }
         if request.name.is_some() || request.not_above.is_some() {
             return;
         }
-        let is_in_time =
-            |own: &&OffsiteBackup| request.not_after.is_none_or(|at| own.created <= at);
+        let is_in_time = |own: &&OffsiteBackup| request.is_in_time(own);
         let unchanged = entry
             .node
             .backups()
@@ -194,9 +198,6 @@ impl BackupDownloader<'_> {
                 newer,
                 unchanged_since,
             });
-        }
-        if let Some(other) = self.loaded.catalog.excluded_alternative(request, entry) {
-            notify(SelectionNotice::OtherHistory { chosen, other });
         }
         if request.not_after.is_none()
             && let Some(notice) = self.loaded.missing_after(chosen)

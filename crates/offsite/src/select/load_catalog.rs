@@ -1,17 +1,19 @@
 //! Reads the listing and the labels that a [`Catalog`] is built from.
 
 use crate::catalog::Catalog;
-use crate::catalog::backups::{OffsiteBackup, OffsiteListing, list_backups_and_missing};
-use crate::catalog::filter::{OffsiteFilter, list_clusters_with_nodes};
+use crate::catalog::backups::{OffsiteBackup, OffsiteListing};
+use crate::catalog::filter::{OffsiteFilter, list_clusters_with_nodes, list_manifests};
 use crate::catalog::restorability::load_pack_references;
 use crate::catalog::segment::{Provenance, group_by_lineage, split_lineage};
 use crate::download::backup::load_manifest;
 use crate::encryption::AgeIdentities;
-use crate::format::{LineageLabel, OffsiteObjectKey, OffsiteObjectKind, ROOT};
+use crate::format::{LineageLabel, OffsiteObjectKey, ROOT};
 use crate::select::notice::SelectionNotice;
 use crate::store::{Store, StoreError};
+use jiff::Timestamp;
 use policy::metadata::BackupMetadata;
 use std::collections::BTreeSet;
+use std::panic::resume_unwind;
 
 /// Each lineage takes one small request, and a destination can have thousands.
 const MAX_CONCURRENT_READS: usize = 8;
@@ -22,7 +24,7 @@ type FailureSink<'s> = dyn Fn(&OffsiteObjectKey, StoreError) + Sync + 's;
 pub struct LoadedCatalog {
     pub catalog: Catalog,
     /// Manifests that are absent although their pack references exist.
-    pub missing: BTreeSet<OffsiteObjectKey>,
+    pub missing: Vec<OffsiteBackup>,
     /// Why clusters other than the requested one could not be listed.
     pub incomplete: Option<StoreError>,
 }
@@ -35,19 +37,10 @@ impl LoadedCatalog {
         let related = self
             .missing
             .iter()
-            .filter(|key| key.lineage.cluster == own.cluster || key.lineage.node == own.node);
-        let key = related.max_by_key(|key| &key.kind)?;
-        let OffsiteObjectKind::Manifest { backup, revision } = &key.kind else {
-            return None;
-        };
-        let (node, revision) = (&key.lineage.node, *revision);
-        (*backup > last.backup && revision != last.revision).then_some(
-            SelectionNotice::MissingManifest {
-                node,
-                backup,
-                revision,
-            },
-        )
+            .filter(|other| other.key.lineage.cluster == own.cluster || other.node() == own.node);
+        let newest = related.max_by_key(|other| &other.key.kind)?;
+        let is_newer = newest.backup > last.backup && newest.revision != last.revision;
+        is_newer.then_some(SelectionNotice::MissingManifest(newest))
     }
 }
 
@@ -58,37 +51,26 @@ pub fn load_catalog(
     filter: &OffsiteFilter<'_>,
     identities: Option<&AgeIdentities>,
 ) -> Result<LoadedCatalog, StoreError> {
-    let mut listing = OffsiteListing::default();
-    let add = |listing: &mut OffsiteListing, cluster| {
-        let filter = OffsiteFilter {
-            cluster,
-            ..OffsiteFilter::default()
-        };
-        let more = list_backups_and_missing(store, &filter)?;
-        listing.copies.extend(more.copies);
-        listing.missing.extend(more.missing);
-        Ok(())
-    };
     let clusters = match (filter.cluster, filter.node) {
-        (Some(cluster), _) => Some(BTreeSet::from([cluster])),
-        (None, Some(node)) => Some(list_clusters_with_nodes(store, &[node.into()].into())?),
-        (None, None) => None,
+        (None, Some(node)) => list_clusters_with_nodes(store, &[node.into()].into())?,
+        (cluster, _) => cluster.into_iter().collect(),
     };
-    let mut incomplete = None;
-    if let Some(clusters) = clusters {
-        clusters
-            .iter()
-            .try_for_each(|id| add(&mut listing, Some(*id)))?;
-        let nodes = listing.copies.iter().map(|copy| copy.node().into());
-        let related = list_clusters_with_nodes(store, &nodes.collect()).and_then(|related| {
-            related
-                .difference(&clusters)
-                .try_for_each(|id| add(&mut listing, Some(*id)))
-        });
-        incomplete = related.err();
+    let list = |ids: &BTreeSet<u64>| -> Result<_, StoreError> {
+        let each = ids.iter().map(|id| list_manifests(store, Some(*id), None));
+        Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
+    };
+    let (mut objects, mut incomplete) = (list(&clusters)?, None);
+    if filter.cluster.is_none() && filter.node.is_none() {
+        objects = list_manifests(store, None, None)?;
     } else {
-        add(&mut listing, None)?;
+        let keys = objects.iter().filter_map(|object| object.name.parse().ok());
+        let nodes = keys.map(|key: OffsiteObjectKey| key.lineage.node).collect();
+        match list_clusters_with_nodes(store, &nodes).and_then(|all| list(&(&all - &clusters))) {
+            Ok(related) => objects.extend(related),
+            Err(error) => incomplete = Some(error),
+        }
     }
+    let listing = OffsiteListing::new(&objects, Timestamp::now());
     Ok(LoadedCatalog {
         catalog: build_catalog(store, listing.copies, identities, &|_, _| ())?,
         missing: listing.missing,
@@ -105,20 +87,13 @@ pub(crate) fn build_catalog(
 ) -> Result<Catalog, StoreError> {
     let lineages = group_by_lineage(backups);
     let read = |backup: &OffsiteBackup| read_provenance(store, &backup.key, identities, on_failure);
-    let split = |chunk: &[Vec<OffsiteBackup>]| -> Result<Vec<_>, StoreError> {
-        chunk
-            .iter()
-            .map(|lineage| split_lineage(lineage.clone(), read))
-            .collect()
-    };
+    let split = |lineage: &Vec<OffsiteBackup>| split_lineage(lineage.clone(), read);
     std::thread::scope(|scope| {
         let chunks = lineages.chunks(lineages.len() / MAX_CONCURRENT_READS + 1);
-        let readers: Vec<_> = chunks.map(|chunk| scope.spawn(|| split(chunk))).collect();
+        let readers = chunks.map(|chunk| scope.spawn(|| chunk.iter().map(&split).collect()));
         let mut segments = Vec::new();
-        for reader in readers {
-            let read = reader
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        for reader in readers.collect::<Vec<_>>() {
+            let read: Result<Vec<_>, _> = reader.join().unwrap_or_else(|why| resume_unwind(why));
             segments.extend(read?.into_iter().flatten());
         }
         Ok(Catalog::new(segments))
@@ -142,21 +117,18 @@ fn read_provenance(
     };
     let fields = references.map(|own| (own.label, own.member, own.cluster));
     let (label, member, cluster) = fields.unwrap_or_default();
-    let from_manifest = || {
+    let label = label.or_else(|| {
         if key.encrypted && identities.is_none() {
             return None;
         }
         let head = load_manifest(store, key, identities, None).ok()?.head;
-        let record = BackupMetadata::from_json(head.record.as_bytes()).ok();
-        head.label
-            .or(record.as_ref().map(LineageLabel::from_metadata))
-    };
+        let record = BackupMetadata::from_json(head.record.as_bytes()).ok()?;
+        head.label.or(Some(LineageLabel::from_metadata(&record)))
+    });
     let unlabeled = Provenance {
         member,
         cluster,
         label: None,
     };
-    Ok(label
-        .or_else(from_manifest)
-        .map_or(unlabeled, Provenance::from))
+    Ok(label.map_or(unlabeled, Provenance::from))
 }

@@ -48,16 +48,12 @@ pub enum SelectionNotice<'n> {
         unchanged_since: &'n OffsiteBackup,
     },
     #[error(
-        "warning: node {node} has a more recent backup ({backup}, revision {revision}), but it \
+        "warning: node {} has a more recent backup ({}, revision {}), but it \
          cannot be used because its manifest is missing. Either the upload did not finish or the \
          manifest was deleted. If the bucket is versioned, you may be able to recover the \
-         manifest"
+         manifest", .0.node(), .0.backup, .0.revision
     )]
-    MissingManifest {
-        node: &'n str,
-        backup: &'n str,
-        revision: i64,
-    },
+    MissingManifest(&'n OffsiteBackup),
     #[error(
         "warning: this backup was downloaded earlier, so the revision bump may be based on \
          outdated information. Other off-site backups show that the cluster reached revision \

@@ -91,11 +91,9 @@ fn history_table(catalog: &Catalog, histories: &[ListedHistory<'_>]) -> String {
     let mut rows = Vec::new();
     for listed in histories {
         let history = listed.history;
-        let is_branch = histories.iter().any(|old| {
-            catalog
-                .successors(old.history)
-                .any(|new| new.id == history.id)
-        });
+        let is_branch = histories
+            .iter()
+            .any(|old| catalog.leads_to(old.history, history));
         let status = match catalog.successors(history).next() {
             Some(new) if history.is_previous() => format!("replaced by {}", new.number),
             Some(new) => format!("probably continued by {}", new.number),

@@ -234,28 +234,23 @@ fn add_successor(store: &dyn Store, mut key: OffsiteObjectKey) {
 fn prune_skips_a_node_whose_needed_packs_are_unknown() {
     let node = Node::new();
     let store = directory(&node);
-    let now = Timestamp::now();
-    for name in BACKUPS {
-        node.copy(name, &*store).unwrap();
-    }
-    let mut newest = list_backups(&*store, &OffsiteFilter::default())
+    let long_ago = Timestamp::now() - SignedDuration::from_hours(500 * 24);
+    node.copy_at(long_ago, BACKUPS[0], &*store).unwrap();
+    node.copy(BACKUPS[1], &*store).unwrap();
+    let newest = list_backups(&*store, &OffsiteFilter::default())
         .unwrap()
         .remove(0)
         .key;
     let needs = SidecarObjectKind::References.name(&newest.to_string());
-    let (backup, revision) = ("2026-12-01_000000".into(), 1);
-    newest.kind = OffsiteObjectKind::Manifest { backup, revision };
-    newest.expires = now - SignedDuration::from_hours(99);
-    store.put(&newest.to_string(), "x".into()).unwrap();
     add_successor(&*store, newest);
     let failing = FailingStoreWrapper::new(directory(&node), move |_, name| name == needs);
     let pruned = prune(&failing, &OffsiteFilter::default(), false, false).unwrap();
-    assert_eq!((pruned.removed, pruned.refused), (0, 1));
+    assert_eq!((pruned.removed, pruned.refused), (0, 2));
     assert_eq!(
         prune(&*store, &OffsiteFilter::default(), false, false)
             .unwrap()
             .removed,
-        1
+        2
     );
 }
 
