@@ -267,7 +267,7 @@ impl UploadTools {
     }
 }
 
-/// Measures a command until its output is durable. Only `offsite fetch` syncs by itself.
+/// Measures a command until its output is durable. Only `offsite fetch` syncs its own files.
 fn measure_with_sync(command: &mut Command) -> Result<Cost> {
     // The command must not pay for earlier writes.
     output(&mut Command::new("sync"))?;
