@@ -124,8 +124,10 @@ fn quick(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
         integration.arg("--test-threads=12");
     }
     integration.arg("--").args(QUICK);
-    run_tests(runner.tests(&["--workspace", "--lib", "--bins"]), skips)?;
+    // These come first because they build the binary that xtask's unit tests run. The one that the
+    // demo leaves behind has no Kubernetes support.
     run_tests(integration, skips)?;
+    run_tests(runner.tests(&["--workspace", "--lib", "--bins"]), skips)?;
     // The tests build only the default features.
     run_command(cargo().args(CLIPPY_NODE_ONLY).args(DENY_WARNINGS))
 }
