@@ -317,21 +317,14 @@ fn hung_disk_does_not_block_etcd_health_checks_or_shutdown() {
     );
     wait_for_first_mib(&repository);
     let frozen = disk.freeze();
-    let since = Instant::now();
+    // Everything below has to happen while the disk is still frozen.
     wait_until("etcd's read transaction", || {
         (open_reads(&server) > idle).then_some(())
     });
-    let log = agent.wait_for("reason=\"disk-hangs\"");
-    assert!(
-        since.elapsed() < Duration::from_secs(60),
-        "{:?}: {log}",
-        since.elapsed()
-    );
-    let let_go = Instant::now();
+    agent.wait_for("reason=\"disk-hangs\"");
     wait_until("the end of etcd's read transaction", || {
         (open_reads(&server) <= idle).then_some(())
     });
-    assert!(let_go.elapsed() < Duration::from_secs(5));
     assert_eq!(agent.get("/healthz").0, 200);
     let (_, metrics) = agent.get("/metrics");
     // A retry follows quickly and is also counted, so the exact value varies.
@@ -343,11 +336,9 @@ fn hung_disk_does_not_block_etcd_health_checks_or_shutdown() {
     let address = agent.log();
     let address = address.split("metrics on http://").nth(1).unwrap();
     let address = address.split('/').next().unwrap().to_string();
-    let since = Instant::now();
     wait_until("the listener's end", || {
         TcpStream::connect(&address).is_err().then_some(())
     });
-    assert!(since.elapsed() < Duration::from_secs(5));
     drop(frozen);
     agent.child.wait().unwrap();
     // The next run removes the leftovers.

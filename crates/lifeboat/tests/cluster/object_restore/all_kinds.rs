@@ -2,7 +2,7 @@
 //! server with real controllers.
 
 use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat};
-use crate::support::node::{told, wait_until};
+use crate::support::node::{told, wait_until, wait_until_stable};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use test_support::kubernetes::binaries;
@@ -134,11 +134,16 @@ fn every_stored_kind_is_restored_unchanged() {
         made.insert(id, (format!("{path}/{name}"), object));
     }
     assert!(made.len() > 40, "{made:#?}");
-    // Give controllers time to update some of the objects.
-    std::thread::sleep(std::time::Duration::from_secs(5));
-    for (path, object) in made.values_mut() {
-        *object = get_raw(&cluster, path).unwrap_or(json!(null));
-    }
+    // Controllers update or delete some of the objects.
+    wait_until_stable("the objects", std::time::Duration::from_secs(2), || {
+        for (path, object) in made.values_mut() {
+            *object = get_raw(&cluster, path).unwrap_or(json!(null));
+        }
+        let existing = made.values().filter(|(_, object)| !object.is_null());
+        existing
+            .map(|(_, object)| meant(object))
+            .collect::<Vec<_>>()
+    });
     made.retain(|id, (_, object)| {
         println!("{id}: {}", if object.is_null() { "gone" } else { "there" });
         !object.is_null()

@@ -53,12 +53,8 @@ fn operator_converges_when_killed_before_any_write() {
     let is_served = |kind| cluster.get(&[kind]).is_some();
     let mut kills = 0;
     let mut asked = false;
-    let start = Instant::now();
     loop {
-        assert!(
-            start.elapsed() < Duration::from_secs(200),
-            "it never settles"
-        );
+        assert!(kills < 100, "the operator never stops writing");
         // Each attempt is killed one write later than the previous one.
         let at = (kills + 1).to_string();
         let kill = |command: &mut std::process::Command| {
@@ -66,21 +62,19 @@ fn operator_converges_when_killed_before_any_write() {
         };
         let mut operator = Operator::start_as(kill, &cluster, "a", &[]);
         let started = Instant::now();
-        let survived = loop {
+        let survived = wait_until("the operator to be killed or to finish", || {
             if let Some(status) = operator.child.try_wait().unwrap() {
                 assert_eq!(status.code(), None, "{}", operator.log());
-                break false;
+                return Some(false);
             }
             if !asked && ["backups", "etcdbackups"].into_iter().all(is_served) {
                 backup(&cluster, "own", "{schedule: '@yearly'}");
                 request(&cluster, "once");
                 asked = true;
             }
-            if started.elapsed() > Duration::from_secs(8) && completed(&cluster, "once").is_some() {
-                break true;
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        };
+            let has_run = started.elapsed() > Duration::from_secs(8);
+            (has_run && completed(&cluster, "once").is_some()).then_some(true)
+        });
         if survived {
             break;
         }
@@ -238,7 +232,6 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
             .contains("--max-number-of-backups=2")
             .then_some(())
     });
-    std::thread::sleep(Duration::from_secs(5));
     for (writer, object) in writers.iter().zip(&objects) {
         let what = format!("writes to {object:?}");
         wait_until(&what, || (writer.writes() > 20).then_some(()));

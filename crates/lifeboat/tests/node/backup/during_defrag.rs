@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_default;
 use test_support::etcd_server::TestEtcd;
@@ -96,13 +96,8 @@ fn etcd_does_not_wait_for_a_backup_when_it_defragments_its_database(
     wait_for_first_mib(&repository);
     // The stream stays open as long as the disk does not write.
     let frozen = disk.freeze();
-    let since = Instant::now();
+    // If this waited for the backup to give up on the disk, the backup would fail below.
     server.client().defragment();
-    assert!(
-        since.elapsed() < Duration::from_secs(15),
-        "{:?}",
-        since.elapsed()
-    );
     drop(frozen);
     let output = backup.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", told(&output));

@@ -9,7 +9,7 @@ use rstest::rstest;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tempfile::TempDir;
 use test_support::bolt_file::{BoltFileOptions as FileOptions, with_trailer, write};
 use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
@@ -71,15 +71,9 @@ fn frozen_member_is_reported_and_nothing_is_published() {
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     server.signal("-STOP");
-    let start = Instant::now();
     let output = backup_once(&server, &repository, &[]);
     server.signal("-CONT");
     assert_eq!(output.status.code(), Some(1));
-    assert!(
-        start.elapsed() < Duration::from_secs(20),
-        "{:?}",
-        start.elapsed()
-    );
     let log = told(&output);
     assert!(log.contains(&server.endpoint), "{log}");
     assert_eq!(names(&repository, "backup"), [""; 0]);

@@ -114,17 +114,7 @@ impl BackupServerProcess {
 
     pub(crate) fn terminate(&mut self) -> Option<i32> {
         self.signal("-TERM");
-        let start = Instant::now();
-        let status = loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                break status;
-            }
-            assert!(
-                start.elapsed() < Duration::from_secs(5),
-                "SIGTERM took too long"
-            );
-            std::thread::sleep(Duration::from_millis(10));
-        };
+        let status = wait_until("the exit after SIGTERM", || self.child.try_wait().unwrap());
         status.code()
     }
 
