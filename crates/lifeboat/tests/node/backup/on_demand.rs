@@ -9,7 +9,6 @@ use rstest::rstest;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
 use tempfile::TempDir;
 use test_support::bolt_file::{BoltFileOptions as FileOptions, with_trailer, write};
 use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
