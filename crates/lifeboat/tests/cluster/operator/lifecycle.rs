@@ -130,9 +130,13 @@ fn default_backup_runs_until_the_user_opts_out() {
     wait_until("its servers to go", || {
         get(&cluster, &SET).is_none().then_some(())
     });
-    wait_until("that to be told", || {
-        operator.log().contains("was deleted").then_some(())
+    wait_until("the event for the opt-out", || {
+        get(&cluster, &["events", "-A"])?
+            .to_string()
+            .contains("DefaultBackupOptedOut")
+            .then_some(())
     });
+    assert!(operator.log().contains("was deleted"));
     drop(operator);
     let operator = Operator::start(&cluster, "b", &[]);
     wait_until("its lease", || {
