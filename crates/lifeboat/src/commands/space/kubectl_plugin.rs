@@ -78,7 +78,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         if !args.flags.free {
             return print_report(&args, &server, &report);
         }
-        let mut deleted = Vec::new();
+        let (mut deleted, mut has_failed) = (Vec::new(), false);
         let confirmation = Confirmation {
             is_given: args.flags.yes,
         };
@@ -97,7 +97,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let prompt = (cluster.as_str(), confirmation);
             let deletable = &report.deletable;
             let back_up = async { Ok(server.back_up().await?) };
-            deleted = confirm_and_delete(&client, &deletions, deletable, prompt, back_up).await?;
+            (deleted, has_failed) =
+                confirm_and_delete(&client, &deletions, deletable, prompt, back_up).await?;
             // Confirming a deletion also confirms the remaining steps.
             if deleted.is_empty() && !report.is_healthy() {
                 confirm(confirmation, &cluster, &report)?;
@@ -130,7 +131,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         };
         let code = print_report(&args, &server, &report)?;
         print_restore_hint(&deleted);
-        Ok(code)
+        Ok(if has_failed { exit_code::FAILURE } else { code })
     })
 }
 

@@ -112,7 +112,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
     let is_confirmed = flags.yes;
     #[cfg(feature = "kubernetes")]
-    let deleted = runtime.block_on(delete_requested_objects(
+    let (deleted, has_failed) = runtime.block_on(delete_requested_objects(
         &args,
         &target,
         limits,
@@ -164,6 +164,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     });
     #[cfg(feature = "kubernetes")]
     print_restore_hint(&deleted);
+    #[cfg(feature = "kubernetes")]
+    if has_failed {
+        return Ok(exit_code::FAILURE);
+    }
     Ok(report.exit_code())
 }
 
@@ -173,10 +177,10 @@ async fn delete_requested_objects(
     target: &LocalEtcdSettings,
     limits: DefragSafetyLimits,
     terminal: &TerminalConsole,
-) -> anyhow::Result<Vec<DeletionCandidates>> {
+) -> anyhow::Result<(Vec<DeletionCandidates>, bool)> {
     let deletions = args.flags.deletions()?;
     if deletions.is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), false));
     }
     let space = inspect_when_running(target, terminal).await?;
     let deletable = build_report(target, space, &ReclaimProgress::default(), limits).deletable;

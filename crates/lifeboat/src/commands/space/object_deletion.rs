@@ -24,16 +24,16 @@ fn print_event(event: BulkDeleteEvent) {
 }
 
 /// Counts the objects, asks the user to type the count, and deletes them once `back_up` succeeds.
-/// Returns the kinds that had objects.
+/// Returns the kinds that had objects, and whether a deletion failed.
 pub(super) async fn confirm_and_delete(
     client: &Client,
     requested: &[DeletableResource],
     deletable: &[DeletableKind],
     (cluster, confirmation): (&str, Confirmation),
     back_up: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<Vec<DeletionCandidates>> {
+) -> anyhow::Result<(Vec<DeletionCandidates>, bool)> {
     if requested.is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), false));
     }
     let mut targets = delete_objects::count(client, requested, &print_event).await?;
     output::note(table(&targets, deletable).trim_end());
@@ -41,7 +41,7 @@ pub(super) async fn confirm_and_delete(
     let objects: u64 = targets.iter().map(|target| target.objects).sum();
     if objects == 0 {
         output::note("There is nothing to delete.");
-        return Ok(targets);
+        return Ok((targets, false));
     }
     confirmation.confirm_word(
         "the number of objects",
@@ -57,7 +57,8 @@ pub(super) async fn confirm_and_delete(
         .await
         .context("cannot take a backup before deleting objects; no changes were made")?;
     // A partial deletion may free enough space. If not, the next step reports it.
-    for error in delete_objects::delete(client, &targets, &print_event).await {
+    let errors = delete_objects::delete(client, &targets, &print_event).await;
+    for error in &errors {
         output::error(&error.to_string());
     }
     for (writer, command) in writers(&targets) {
@@ -67,7 +68,7 @@ pub(super) async fn confirm_and_delete(
              {command}"
         ));
     }
-    Ok(targets)
+    Ok((targets, !errors.is_empty()))
 }
 
 fn writers(targets: &[DeletionCandidates]) -> BTreeMap<&'static str, &'static str> {

@@ -322,6 +322,9 @@ fn delete_needs_permission_and_its_objects_are_restorable() {
     let output = kubectl_lifeboat(&cluster, &back);
     assert!(output.status.success(), "{}", told(&output));
     assert_eq!(reports(&cluster).len(), 2);
+    // A failed deletion is a failure even if etcd accepts writes.
+    let output = kubectl_lifeboat_as(&reader, &cluster, &[&DELETE[..], &yes].concat());
+    assert_eq!(output.status.code(), Some(1), "{}", told(&output));
     // Deleting also works long before etcd is full.
     let output = kubectl_lifeboat(&cluster, &[&DELETE[..], &yes].concat());
     assert!(output.status.success(), "{}", told(&output));
