@@ -89,6 +89,39 @@ spec:
 apiVersion: policies.kyverno.io/v1beta1
 kind: PolicyException
 metadata:
+  name: etcd-lifeboat-drill
+  namespace: etcd-lifeboat
+spec:
+  matchConditions:
+  - expression: >-
+      object.metadata.namespace == 'etcd-lifeboat' &&
+      object.metadata.?labels.app.orValue('') == 'etcd-lifeboat-drill'
+    name: own-pods
+  policyRefs:
+  - kind: ValidatingPolicy
+    name: disallow-host-path
+  - kind: ValidatingPolicy
+    name: disallow-selinux
+  - kind: ValidatingPolicy
+    name: drop-cap-net-raw
+  - kind: ValidatingPolicy
+    name: podsecurity-subrule-baseline
+  - kind: ValidatingPolicy
+    name: podsecurity-subrule-restricted
+  - kind: ValidatingPolicy
+    name: podsecurity-subrule-restricted-capabilities
+  - kind: ValidatingPolicy
+    name: podsecurity-subrule-restricted-seccomp
+  - kind: ValidatingPolicy
+    name: require-labels
+  - kind: ValidatingPolicy
+    name: require-pod-probes
+  - kind: ValidatingPolicy
+    name: restrict-volume-types
+---
+apiVersion: policies.kyverno.io/v1beta1
+kind: PolicyException
+metadata:
   name: etcd-backup-volume
   namespace: etcd-lifeboat
 spec:

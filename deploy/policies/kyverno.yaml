@@ -125,6 +125,52 @@ spec:
 apiVersion: kyverno.io/v2
 kind: PolicyException
 metadata:
+  name: etcd-lifeboat-drill
+  namespace: etcd-lifeboat
+spec:
+  exceptions:
+  - policyName: disallow-host-path
+    ruleNames:
+    - "*"
+  - policyName: disallow-selinux
+    ruleNames:
+    - "*"
+  - policyName: drop-cap-net-raw
+    ruleNames:
+    - "*"
+  - policyName: podsecurity-subrule-baseline
+    ruleNames:
+    - "*"
+  - policyName: podsecurity-subrule-restricted
+    ruleNames:
+    - "*"
+  - policyName: podsecurity-subrule-restricted-capabilities
+    ruleNames:
+    - "*"
+  - policyName: podsecurity-subrule-restricted-seccomp
+    ruleNames:
+    - "*"
+  - policyName: require-labels
+    ruleNames:
+    - "*"
+  - policyName: require-pod-probes
+    ruleNames:
+    - "*"
+  - policyName: restrict-volume-types
+    ruleNames:
+    - "*"
+  match:
+    any:
+    - resources:
+        namespaces:
+        - etcd-lifeboat
+        selector:
+          matchLabels:
+            app: etcd-lifeboat-drill
+---
+apiVersion: kyverno.io/v2
+kind: PolicyException
+metadata:
   name: etcd-backup-volume
   namespace: etcd-lifeboat
 spec:

@@ -347,6 +347,24 @@ tests:
                 more can be deleted.
               runbook_url: docs/runbooks/alerts.md#etcdlifeboatinsufficientspace
 
+  - name: a failed drill is a warning until one passes, and a skipped drill is not
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_drill_failed{instance="node-1"}', values: '0 1x10 0x10'}
+      - {series: 'etcd_lifeboat_drill_skipped{instance="node-2"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: EtcdLifeboatDrillFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: node-1}
+            exp_annotations:
+              summary: The etcd restore drill on node-1 failed
+              description: >-
+                A backup could not be restored, read or started. Run etcd-lifeboat logbook on the
+                node to see which step failed. This alert resolves when a drill passes on that node.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatdrillfailed
+      - {eval_time: 13m, alertname: EtcdLifeboatDrillFailed}
+
   - name: fires immediately after etcd is reset or restored, and resolves later
     interval: 1m
     input_series:

@@ -195,6 +195,16 @@ groups:
             the reserve. The oldest backups will be deleted to make room, and new backups will fail
             once nothing more can be deleted.
           runbook_url: docs/runbooks/alerts.md#etcdlifeboatinsufficientspace
+      - alert: EtcdLifeboatDrillFailed
+        expr: etcd_lifeboat_drill_failed == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: The etcd restore drill on {{ $labels.instance }} failed
+          description: >-
+            A backup could not be restored, read or started. Run etcd-lifeboat logbook on the node
+            to see which step failed. This alert resolves when a drill passes on that node.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatdrillfailed
       - alert: EtcdLifeboatClusterChanged
         expr: etcd_lifeboat_cluster_changed == 1
         labels:

@@ -2,6 +2,7 @@
 
 use crate::reference::{reference, reports};
 use anyhow::{Context, Result, ensure};
+use operator::install::drill_admission::is_drill_job;
 use operator::install::kyverno_exceptions::{KyvernoPolicyKind, kyverno_exceptions};
 use operator::install::manifests::{InstallOptions, InstallPlatform, all};
 use serde_json::Value;
@@ -91,6 +92,41 @@ fn template_runbook_urls(yaml: &str) -> Result<String> {
     Ok(text)
 }
 
+/// The placeholder for the chart value `drillImage`.
+const DRILL_IMAGE: &str = "ETCD-OF-THE-CHART";
+
+/// Defines `$isDrill`, the admission policy's expression for drill Jobs.
+fn drill_variable() -> String {
+    let (off, on) = (is_drill_job(None), is_drill_job(Some(DRILL_IMAGE)));
+    format!(
+        "{{{{- $isDrill := `{off}` }}}}\n{{{{- with .Values.drillImage }}}}{{{{ $isDrill = replace `{DRILL_IMAGE}` . `{on}` }}}}{{{{ end }}}}\n"
+    )
+}
+
+/// Serializes an object with templates in the places that depend on `drillImage`.
+fn to_template(object: &Value) -> Result<String> {
+    const EXPRESSION: &str = "DRILL-EXPRESSION";
+    let mut object = object.clone();
+    let variables = object
+        .pointer_mut("/spec/variables")
+        .and_then(Value::as_array_mut);
+    let expressions = variables
+        .into_iter()
+        .flatten()
+        .filter_map(|variable| variable.get_mut("expression"));
+    for expression in expressions.filter(|text| **text == is_drill_job(Some(DRILL_IMAGE))) {
+        *expression = EXPRESSION.into();
+    }
+    // Escape Prometheus and Grafana templates from Helm.
+    Ok(serde_saphyr::to_string(&object)?
+        .replace("{{", "{{ `{{` }}")
+        .replace(EXPRESSION, "{{ quote $isDrill }}")
+        .replace(
+            &format!("        - --drill-image={DRILL_IMAGE}\n"),
+            "{{- with .Values.drillImage }}\n        - --drill-image={{ . }}\n{{- end }}\n",
+        ))
+}
+
 /// Renders the manifests as a Helm template, with conditions around the optional objects.
 fn helm_template() -> Result<String> {
     const IMAGE: &str = "IMAGE-OF-THE-CHART:VERSION";
@@ -105,6 +141,7 @@ fn helm_template() -> Result<String> {
     let objects = |target, monitoring| {
         all(&InstallOptions {
             image: IMAGE.into(),
+            drill_image: Some(DRILL_IMAGE.into()),
             namespace: NAMESPACE.into(),
             target,
             crds: true,
@@ -122,11 +159,9 @@ fn helm_template() -> Result<String> {
             distinct.push(object);
         }
     }
-    let mut text = String::from(HEAD);
+    let mut text = String::from(HEAD) + &drill_variable();
     for object in distinct {
-        // Escape Prometheus and Grafana templates from Helm.
-        let yaml = serde_saphyr::to_string(object)?
-            .replace("{{", "{{ `{{` }}")
+        let yaml = to_template(object)?
             .replace(
                 &argument,
                 "{{- range .Values.nodeDirectories }}\n        - --node-directory={{ . }}\n{{- end }}\n",
@@ -176,6 +211,9 @@ fn helm_template() -> Result<String> {
             conditions.push(format!(
                 r#".Values.crds (not (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "{name}"))"#
             ));
+        }
+        if text_of("/metadata/name") == Some("etcd-lifeboat-drill") {
+            conditions.push(".Values.drillImage".into());
         }
         conditions.extend(monitoring.map(String::from));
         text += &if conditions.is_empty() {

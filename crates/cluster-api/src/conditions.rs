@@ -60,6 +60,9 @@ reasons! {
     OffsiteCopyRecovered,
     /// Off-site backups are unrecoverable, or a bucket lifecycle rule will delete one.
     OffsiteCopyLost,
+    DrillFailed,
+    /// A restore drill passed after a failure.
+    DrillRecovered,
     DefaultBackupCreated,
     /// The operator recreated a `Backup` with its previous settings, because its CRD changed.
     BackupRecreated,

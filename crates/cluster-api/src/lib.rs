@@ -9,6 +9,7 @@ pub mod api_group;
 pub mod backup_settings;
 pub mod cel_rules;
 pub mod conditions;
+pub mod drill_status;
 pub mod freshness;
 pub mod offsite_target;
 pub mod resources;

@@ -10,6 +10,7 @@
 #![allow(unreachable_pub)]
 
 use crate::api_group::{ApiGroup, DynamicGroupResource};
+use crate::drill_status::DrillStatus;
 use crate::offsite_target::OffsiteTarget;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
@@ -295,6 +296,10 @@ pub struct NodeBackupStatus {
     /// The state of the node's off-site backups. It is omitted if the node does not upload backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offsite: Option<OffsiteStatus>,
+    /// The state of the node's restore drills. It is omitted before the first one, and if drills
+    /// are turned off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drill: Option<DrillStatus>,
     /// The result of the pre-upgrade check for the next Kubernetes minor release. It is omitted
     /// until the check has run.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -321,14 +321,40 @@ pub fn replace_preserving_attributes(path: &Path, bytes: &[u8]) -> io::Result<()
     })
 }
 
+/// Removes a file, and what an interrupted [`replace`] has left of it.
+pub fn remove_replaced(path: &Path) -> io::Result<()> {
+    remove_file_if_exists(&replacement_path(path))?;
+    remove_file_if_exists(path)?;
+    path.parent().map_or(Ok(()), sync_dir)
+}
+
+pub fn replace_symlink(target: &Path, path: &Path) -> io::Result<()> {
+    let new = &replacement_path(path);
+    remove_file_if_exists(new)?;
+    fault_point()?;
+    std::os::unix::fs::symlink(target, new)?;
+    rename(new, path)?;
+    path.parent().map_or(Ok(()), sync_dir)
+}
+
+pub fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+    fault_point()?;
+    std::fs::set_permissions(path, Permissions::from_mode(mode))?;
+    sync(&File::open(path)?)
+}
+
+fn replacement_path(path: &Path) -> std::path::PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".new");
+    name.into()
+}
+
 fn replace_with(
     path: &Path,
     bytes: &[u8],
     prepare: &dyn Fn(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let new = Path::new(&name);
+    let new = &replacement_path(path);
     remove_file_if_exists(new)?;
     write(new, bytes)?;
     prepare(new)?;

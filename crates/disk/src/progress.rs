@@ -15,6 +15,12 @@ pub trait ProgressMonitor {
 
     /// Clears any progress display before the result is printed.
     fn finish(&self) {}
+
+    /// Returns whether the operation may share a disk with a running etcd, whose fsync calls would
+    /// have to wait for large writes.
+    fn is_background(&self) -> bool {
+        false
+    }
 }
 
 pub type SharedMonitor = Arc<dyn ProgressMonitor + Send + Sync>;
@@ -50,6 +56,10 @@ impl RateLimitingMonitor {
 }
 
 impl ProgressMonitor for RateLimitingMonitor {
+    fn is_background(&self) -> bool {
+        true
+    }
+
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.monitor.step(name, total_bytes);
     }

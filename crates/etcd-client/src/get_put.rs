@@ -1,4 +1,4 @@
-//! Reads and writes single keys.
+//! Reads, counts, writes and deletes keys.
 
 use super::api::kv_client::KvClient;
 use super::{MemberClient, MemberError, api};
@@ -44,6 +44,37 @@ impl MemberClient {
             mod_revision: kv.mod_revision,
             lease: kv.lease,
         }))
+    }
+
+    /// Counts all keys at `revision`.
+    pub async fn count_keys(&self, revision: i64) -> Result<u64, MemberError> {
+        let range = api::RangeRequest {
+            key: vec![0],
+            range_end: vec![0],
+            revision,
+            count_only: true,
+            ..api::RangeRequest::default()
+        };
+        let mut client = KvClient::new(self.channel.clone());
+        let pending = client.range(self.request(range, REQUEST_TIMEOUT));
+        let response = self
+            .call("a read request", REQUEST_TIMEOUT, pending)
+            .await?;
+        Ok(response.count.unsigned_abs())
+    }
+
+    /// Deletes the keys that start with `dir` and a slash.
+    pub async fn delete_directory(&self, dir: &str) -> Result<(), MemberError> {
+        // In ASCII, the digit 0 follows the slash.
+        let range = api::DeleteRangeRequest {
+            key: format!("{dir}/").into(),
+            range_end: format!("{dir}0").into(),
+        };
+        let mut client = KvClient::new(self.channel.clone());
+        let pending = client.delete_range(self.request(range, REQUEST_TIMEOUT));
+        self.call("a delete request", REQUEST_TIMEOUT, pending)
+            .await
+            .map(drop)
     }
 
     /// Writes a key if its mod revision is still `mod_revision`; 0 requires that the key does not

@@ -128,6 +128,32 @@ impl MemberClient {
     /// Connects, and authenticates if a user is given.
     pub async fn connect(connection: &ConnectionConfig) -> Result<Self, MemberError> {
         let (url, channel) = open(connection).await?;
+        Self::with_channel(url, channel, connection).await
+    }
+
+    /// Connects to a member that listens on a Unix socket.
+    pub async fn connect_unix(
+        socket: &std::path::Path,
+        user: Option<EtcdCredentials>,
+    ) -> Result<Self, MemberError> {
+        let connection = ConnectionConfig {
+            endpoint: "the temporary etcd".into(),
+            user,
+            ..ConnectionConfig::default()
+        };
+        let failed = |error: tonic::transport::Error| connection.error(format_error_chain(&error));
+        let endpoint =
+            tonic::transport::Endpoint::from_shared(format!("unix://{}", socket.display()));
+        let endpoint = endpoint.map_err(failed)?.connect_timeout(DIAL_TIMEOUT);
+        let channel = endpoint.connect().await.map_err(failed)?;
+        Self::with_channel(connection.endpoint.clone(), channel, &connection).await
+    }
+
+    async fn with_channel(
+        url: String,
+        channel: Channel,
+        connection: &ConnectionConfig,
+    ) -> Result<Self, MemberError> {
         let mut member = MemberClient {
             endpoint: url,
             channel,
@@ -241,6 +267,7 @@ impl MemberClient {
     pub async fn linearizable_revision(&self) -> Result<Option<i64>, MemberError> {
         let request = api::RangeRequest {
             key: b"\0".to_vec(),
+            range_end: Vec::new(),
             limit: 1,
             revision: 0,
             serializable: false,
@@ -278,6 +305,7 @@ impl MemberClient {
     pub async fn get_serializable(&self, key: &str) -> Result<Option<Vec<u8>>, MemberError> {
         let request = api::RangeRequest {
             key: key.into(),
+            range_end: Vec::new(),
             limit: 1,
             revision: 0,
             serializable: true,

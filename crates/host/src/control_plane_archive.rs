@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Manifests, certificates and keys are small. A larger file is there by mistake.
-const MAX_FILE_BYTES: u64 = 8 << 20;
+pub(crate) const MAX_FILE_BYTES: u64 = 8 << 20;
 const MAX_TOTAL_BYTES: u64 = 128 << 20;
 const MAX_ENTRIES: u64 = 100_000;
 const MAX_LISTED_FILES: usize = 20;
@@ -146,17 +146,21 @@ pub fn search_archive(archive: &Path, text: &str) -> io::Result<BTreeMap<String,
     select_from_archive(archive, &|_| true, &contains)
 }
 
+pub(crate) fn open_archive(archive: &Path) -> io::Result<tar::Archive<impl Read>> {
+    let file = RegularFile::open(archive).map_err(io::Error::other)?;
+    let bytes = io::BufReader::new(file.into_file());
+    // Guard against decompression bombs.
+    let unpacked = GzDecoder::new(bytes).take(MAX_TOTAL_BYTES + MAX_ENTRIES * 1024);
+    Ok(tar::Archive::new(unpacked))
+}
+
 fn select_from_archive(
     archive: &Path,
     name_matches: &dyn Fn(&str) -> bool,
     content_matches: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let file = RegularFile::open(archive).map_err(io::Error::other)?;
-    let bytes = io::BufReader::new(file.into_file());
-    // Guard against decompression bombs.
-    let unpacked = GzDecoder::new(bytes).take(MAX_TOTAL_BYTES + MAX_ENTRIES * 1024);
     let mut files = BTreeMap::new();
-    for entry in tar::Archive::new(unpacked).entries()? {
+    for entry in open_archive(archive)?.entries()? {
         let mut entry = entry?;
         let name = entry.path()?.to_string_lossy().into_owned();
         if name_matches(&name) && entry.size() <= MAX_FILE_BYTES {
@@ -171,7 +175,7 @@ fn select_from_archive(
 }
 
 /// Resolves a symlink target lexically. Absolute targets are relative to `root`, as on the node.
-fn resolve_link_target(root: &Path, link: &Path, target: &Path) -> PathBuf {
+pub(crate) fn resolve_link_target(root: &Path, link: &Path, target: &Path) -> PathBuf {
     let mut resolved = match target.strip_prefix("/") {
         Ok(_) => root.to_path_buf(),
         Err(_) => link.parent().unwrap_or(root).to_path_buf(),

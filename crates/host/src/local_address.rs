@@ -11,9 +11,23 @@ pub fn is_local_endpoint(endpoint: &str) -> bool {
     }
 }
 
+/// Returns the source address of the default route. Connecting a UDP socket sends nothing, and the
+/// destinations are reserved for documentation.
+pub fn default_address() -> Option<IpAddr> {
+    let routes = [
+        ("0.0.0.0:0", "203.0.113.1:9"),
+        ("[::]:0", "[2001:db8::1]:9"),
+    ];
+    routes.into_iter().find_map(|(local, remote)| {
+        let socket = UdpSocket::bind(local).ok()?;
+        socket.connect(remote).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    })
+}
+
 /// Tests the address by binding to it. If the kernel allows binding to any address
 /// (`ip_nonlocal_bind`, as used with keepalived), consults its routing table instead.
-fn is_local_address(address: IpAddr) -> bool {
+pub fn is_local_address(address: IpAddr) -> bool {
     let (family, table) = match address {
         IpAddr::V4(_) => ("ipv4", "/proc/net/fib_trie"),
         IpAddr::V6(_) => ("ipv6", "/proc/net/if_inet6"),

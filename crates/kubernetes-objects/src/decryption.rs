@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 /// A string that every `EncryptionConfiguration` file contains.
 pub const ENCRYPTION_CONFIGURATION: &str = "EncryptionConfiguration";
 
+/// The self-described CBOR tag (RFC 8949, section 3.4.6).
+pub const CBOR_PREFIX: &[u8] = b"\xd9\xd9\xf7";
 /// Far more keys than all of a cluster's configurations have.
 const MAX_KEYS: usize = 1000;
 
@@ -84,6 +86,16 @@ impl DecryptionKeys {
         true
     }
 
+    /// Returns whether the key is known, but is for AES-192-GCM, which ring does not implement.
+    #[must_use]
+    pub fn is_unsupported(&self, provider: &str, name: &str) -> bool {
+        provider == "aesgcm"
+            && self
+                .0
+                .iter()
+                .any(|key| key.provider == provider && key.name == name && key.secret.len() == 24)
+    }
+
     /// Decrypts the value of an etcd key. Returns `None` if it is not encrypted or no key matches.
     #[must_use]
     pub fn decrypt(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
@@ -109,7 +121,9 @@ impl DecryptionKeys {
 /// can appear to succeed.
 fn is_stored_object(plain: &[u8]) -> bool {
     let is_json = || serde_json::from_slice::<IgnoredAny>(plain).is_ok();
-    plain.starts_with(PROTOBUF) || (plain.starts_with(b"{") && is_json())
+    plain.starts_with(PROTOBUF)
+        || plain.starts_with(CBOR_PREFIX)
+        || (plain.starts_with(b"{") && is_json())
 }
 
 fn aes_cbc(secret: &[u8], content: &[u8]) -> Option<Vec<u8>> {

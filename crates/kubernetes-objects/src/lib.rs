@@ -15,7 +15,7 @@ mod resource_types;
 pub mod stored;
 mod volume_attachments;
 
-pub use decryption::{DecryptionKeys, ENCRYPTION_CONFIGURATION};
+pub use decryption::{CBOR_PREFIX, DecryptionKeys, ENCRYPTION_CONFIGURATION};
 pub use encryption_config::null_as_default;
 pub use field_diff::{FieldChange, diff_fields};
 pub use label_selector::{InvalidLabelSelector, LabelSelector};

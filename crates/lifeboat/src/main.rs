@@ -85,6 +85,9 @@ enum Command {
     RestoreKeys(Box<restore_keys::Args>),
     #[cfg(feature = "kubernetes")]
     Runbook(runbook::Args),
+    Drill(Box<commands::drill::Args>),
+    #[command(hide = true)]
+    DrillWorker(commands::drill::WorkerArgs),
     Diff(diff::Args),
     #[command(hide = true)]
     SendBackup(send_backup::Args),
@@ -121,6 +124,7 @@ impl Command {
             | Command::Logbook(_)
             | Command::SendBackup(_)
             | Command::Space(_) => Some(ExpectedMemoryUsage::Light),
+            Command::Drill(_) => Some(ExpectedMemoryUsage::Heavy),
             _ => self.is_node_local().then_some(ExpectedMemoryUsage::Heavy),
         }
     }
@@ -150,8 +154,10 @@ impl Command {
             Command::VolumeServer(_) => true,
             #[cfg(feature = "offsite")]
             Command::Offsite(_) => true,
-            // `cluster-restore` starts etcd to replay a log.
+            // `cluster-restore` and `drill` start etcd.
             Command::ClusterRestore(_)
+            | Command::Drill(_)
+            | Command::DrillWorker(_)
             | Command::Completions(_)
             | Command::ManPages(_)
             | Command::Version => false,
@@ -213,6 +219,7 @@ Examples:
   kubectl lifeboat runbook > runbook.md
   kubectl lifeboat runbook -o html > runbook.html")]
     Runbook(runbook::Args),
+    Report(commands::report::Args),
     Space(Box<space::kubectl_plugin::Args>),
     Top(Box<kubectl_plugin::TopArgs>),
     UpgradeCheck(Box<kubectl_plugin::UpgradeCheckArgs>),
@@ -243,6 +250,7 @@ fn main() -> ExitCode {
                 PluginCommand::Log(args) => kubectl_plugin::log(*args),
                 PluginCommand::MoveResources(args) => move_resources::run(args),
                 PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
+                PluginCommand::Report(args) => commands::report::run(args),
                 PluginCommand::Runbook(args) => runbook::run(args),
                 PluginCommand::Space(args) => space::kubectl_plugin::run(*args),
                 PluginCommand::Top(args) => kubectl_plugin::top(*args),
@@ -271,6 +279,8 @@ fn main() -> ExitCode {
         Command::BackupServer(args) => backup_server::run(*args),
         Command::Backup(args) | Command::ClusterBackup(args) => backup::run(args),
         Command::ClusterRestore(args) => cluster_restore::run(args),
+        Command::Drill(args) => commands::drill::run(*args),
+        Command::DrillWorker(args) => commands::drill::run_worker(args),
         Command::Diff(args) => diff::run(args),
         #[cfg(feature = "kubernetes")]
         Command::Export(args) => export::run(args),

@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 pub struct OperatorOptions {
     /// The image of the pods that the operator creates.
     pub image: String,
+    /// The etcd image for restore drills. Without one, they do not start etcd.
+    pub drill_image: Option<String>,
     /// Whether the feature gate `AutomatedEtcdBackup` is on.
     pub automated_backup: bool,
     /// The name of this replica in the Lease.
@@ -30,6 +32,15 @@ pub struct OperatorOptions {
     pub backup_flags: Vec<String>,
 }
 
+impl OperatorOptions {
+    /// Returns the etcd image if this operator creates drill Jobs.
+    pub(crate) fn active_drill_image(&self) -> Option<&String> {
+        self.drill_image
+            .as_ref()
+            .filter(|_| self.controllers.contains(DRILLS))
+    }
+}
+
 /// Creates `Backup/default`.
 pub(crate) const DEFAULT_BACKUP: &str = "default-backup";
 /// Creates the objects of each `Backup`.
@@ -40,6 +51,8 @@ pub(crate) const ETCD_BACKUP: &str = "backup";
 pub(crate) const BACKUP_REMOVAL: &str = "backup-removal";
 /// Creates a StatefulSet with a volume for each node, if enabled.
 pub(crate) const VOLUMES: &str = "volumes";
+/// Creates the Jobs that start etcd for restore drills.
+pub(crate) const DRILLS: &str = "drills";
 /// Evaluates whether backups are up to date.
 pub(crate) const FRESHNESS: &str = "freshness";
 
@@ -52,13 +65,14 @@ pub struct UnknownController(String);
 
 impl EnabledControllers {
     /// The names of all controllers, as used in `--controllers`, logs and metrics.
-    pub const NAMES: [&'static str; 6] = [
+    pub const NAMES: [&'static str; 7] = [
         DEFAULT_BACKUP,
         PERIODIC_BACKUP,
         ETCD_BACKUP,
         BACKUP_REMOVAL,
         VOLUMES,
         FRESHNESS,
+        DRILLS,
     ];
 
     #[must_use]

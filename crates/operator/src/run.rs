@@ -3,7 +3,7 @@
 use crate::cache::Cache;
 use crate::context::Context;
 use crate::controllers::{
-    crd_problems, default_backup, etcd_backup, etcd_backup_cleanup, freshness,
+    crd_problems, default_backup, drill, etcd_backup, etcd_backup_cleanup, freshness,
     openshift_settings_sync, periodic_backup, saved_backup_settings, volume_provisioning,
 };
 use crate::install::crds;
@@ -197,6 +197,9 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     }
     if enabled.contains(options::VOLUMES) {
         tasks.spawn(volume_provisioning::run(context.clone(), cache.clone()));
+    }
+    if let Some(image) = context.options.active_drill_image() {
+        tasks.spawn(drill::run(context.clone(), cache.clone(), image.clone()));
     }
     if evaluates {
         tasks.spawn(freshness::run(context.clone(), cache));

@@ -11,6 +11,7 @@ use crate::static_pod::StaticPod;
 use kubernetes_objects::null_as_default;
 use serde::Deserialize;
 
+pub(super) const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 const CONTAINER: &str = "kube-apiserver";
 const ENCRYPTION: &str = "encryption-provider-config";
 const ADMISSION: &str = "admission-control-config-file";
@@ -61,6 +62,17 @@ pub(super) struct ApiServerConfig {
     /// Taken from the image tag.
     pub(super) version: Option<String>,
     pub(super) problems: Vec<String>,
+}
+
+/// Returns the host paths of the files that kubeadm's API server reads.
+pub fn api_server_input_files(files: &dyn NodeFiles) -> Vec<String> {
+    let server = ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST);
+    server.files.into_iter().map(|file| file.path).collect()
+}
+
+/// Returns the host path of the encryption configuration of kubeadm's API server.
+pub fn api_server_encryption_file(files: &dyn NodeFiles) -> Option<String> {
+    ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST).encryption
 }
 
 fn is_version(tag: &&str) -> bool {

@@ -277,6 +277,13 @@ impl ControlPlane {
     }
 }
 
+impl InstalledComponent {
+    /// Returns the value of a command-line flag. `name` has no dashes.
+    pub fn flag(&self, name: &str) -> Option<String> {
+        FlagSettings::from_words(&self.command).get(name).cloned()
+    }
+}
+
 impl ComponentLauncher {
     /// Returns the manifest path or unit name, for messages.
     pub fn name(&self) -> String {
@@ -381,6 +388,13 @@ impl LocalApiServerConfig {
             etcd_prefix: settings.get_or("etcd-prefix", "/registry").into(),
         }
     }
+}
+
+/// Returns a flag of the API server in kubeadm's manifest. `name` has no dashes.
+pub fn api_server_flag(files: &dyn NodeFiles, name: &str) -> Option<String> {
+    let text = files.read(super::kubeadm::API_SERVER_MANIFEST).ok()??;
+    let pod = StaticPod::parse(&text, ControlPlaneComponent::KubeApiserver.name()).ok()?;
+    pod.settings().get(name).cloned()
 }
 
 /// Parses a tag such as `3.6.6-0`.

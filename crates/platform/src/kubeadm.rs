@@ -2,6 +2,7 @@
 //! `cmd/kubeadm/app/phases/etcd/local.go`). This covers kubespray in kubeadm mode, which uses a
 //! different certificate directory.
 
+pub(super) use crate::api_server_files::API_SERVER_MANIFEST;
 use crate::api_server_files::ApiServerConfig;
 use crate::located_etcd::{
     LocatedEtcd, MemberCandidate, Platform, PlatformError, key_pair, read_static_pod,
@@ -11,7 +12,6 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
-pub(super) const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 /// The kubelet's configuration, flags and certificates.
 pub(super) const KUBELET_PATHS: [&str; 4] = [
     "/var/lib/kubelet/config.yaml",

@@ -25,6 +25,7 @@ mod node_files;
 mod openshift;
 mod platform_table;
 pub mod rancher;
+pub mod relocation;
 mod static_pod;
 mod systemd_etcd;
 mod systemd_unit;
@@ -33,6 +34,7 @@ mod talos;
 mod tests;
 
 pub use additional_etcds::AdditionalEtcd;
+pub use api_server_files::{api_server_encryption_file, api_server_input_files};
 pub use host_mounts::{EtcdFileOwner, HostMount, NodeFileLayout, UnknownNodeLayout};
 pub use located_etcd::{LocatedEtcd, Platform, PlatformError};
 pub use node_files::{InvalidComponentConfig, NodeFiles};

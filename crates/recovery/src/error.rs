@@ -17,6 +17,8 @@ pub struct PlatformRestoreAdvice {
     pub text: String,
     /// Whether this node's etcd has quorum, so that no action is needed.
     pub has_quorum: bool,
+    /// Whether the machine has no control plane, and the backup can provide one.
+    pub is_new_machine: bool,
 }
 
 /// The user declined, or could not be asked.
@@ -28,6 +30,13 @@ pub struct NotConfirmed(pub String);
 pub enum RecoveryError {
     #[error("{}", .0.text)]
     PlatformManaged(PlatformRestoreAdvice),
+    #[error(
+        "a restore onto this new machine was interrupted. {}",
+        Self::RESUME_OR_ROLL_BACK
+    )]
+    PartiallyInstalled(Box<crate::journal::Journal>),
+    #[error(transparent)]
+    Pki(#[from] host::pki::PkiError),
     #[error("{0}")]
     Blocked(String),
     #[error("{context}: {source}")]
@@ -61,6 +70,11 @@ pub enum RecoveryError {
     Disk(#[from] DiskHangError),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl RecoveryError {
+    pub(crate) const RESUME_OR_ROLL_BACK: &str = "To finish the restore, run `etcd-lifeboat \
+         cluster-restore --resume`. To undo it, run `etcd-lifeboat cluster-restore --rollback`";
 }
 
 pub(crate) type Result<T, E = RecoveryError> = std::result::Result<T, E>;

@@ -17,6 +17,7 @@ mod inspect;
 pub mod instructions;
 pub mod journal;
 mod local_node;
+mod new_machine;
 mod new_machine_instructions;
 mod operations;
 mod peer_probe;
@@ -29,9 +30,13 @@ pub use console::{Console, ConsoleMessage};
 pub use control_plane::{ControlPlaneError, JournalFile};
 pub use error::{NotConfirmed, PlatformRestoreAdvice, RecoveryError, error_context};
 pub use gather_diagnosis_inputs::diagnose;
+pub use inspect::etcd_binary::{
+    binary_version as etcd_binary_version, locate_or_extract as local_etcd_binary,
+};
 pub use inspect::node_and_peers::peers_with_quorum;
 pub use local_node::LocalNode;
 pub use operations::fence::fence_node;
 pub use operations::join_and_resume::{continue_operation, join, resume};
 pub use operations::restore::{ClusterRestoreOptions, RestoreFrom, restore};
+pub use operations::restore_new_machine::NewMachine;
 pub use operations::rollback::{force_roll_back, roll_back};

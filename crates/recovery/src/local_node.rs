@@ -115,6 +115,15 @@ impl LocalNode {
         requested: (Option<&str>, Option<RecoveryTarget>),
         user: Option<EtcdCredentials>,
     ) -> Result<Self> {
+        let journal = JournalFile::for_node(Path::new("/")).read();
+        if let Ok(Some(journal)) = &journal
+            && journal
+                .new_machine
+                .as_ref()
+                .is_some_and(|machine| !machine.is_installed)
+        {
+            return Err(RecoveryError::PartiallyInstalled(Box::new(journal.clone())));
+        }
         let located = platform::locate_etcd(&FilesWithStoppedPods);
         let located = if Path::new(MICROSHIFT_CONFIG_DIR).exists() {
             located.map_err(|error| {
@@ -164,19 +173,42 @@ impl LocalNode {
         {
             control_plane.member.peer_urls = recorded.peer_urls.join(",");
         }
-        let journal_file = JournalFile::for_node(Path::new("/"));
-        let mut node = LocalNode {
-            journal: journal_file.read()?,
+        let mut node = LocalNode::new(located, control_plane, backup_path, user);
+        node.journal = journal?;
+        node.loaded_rollback_action = node.current_rollback_action();
+        Ok(node)
+    }
+
+    /// Reads the node's files without contacting etcd. Returns `None` if it has no control plane.
+    pub fn from_files() -> Option<Self> {
+        let located = platform::locate_etcd(&FilesWithStoppedPods).ok()?;
+        let control_plane =
+            ControlPlane::for_platform(located.platform, &FilesWithStoppedPods).ok()??;
+        Some(LocalNode::new(
+            located,
+            control_plane,
+            Path::new(repository::directory::DEFAULT_ROOT),
+            None,
+        ))
+    }
+
+    /// Describes a node that has no unfinished operation.
+    pub(crate) fn new(
+        located: LocatedEtcd,
+        control_plane: ControlPlane,
+        backup_path: &Path,
+        user: Option<EtcdCredentials>,
+    ) -> Self {
+        LocalNode {
+            journal: None,
             loaded_rollback_action: None,
             located,
             user,
             control_plane,
-            journal_file,
+            journal_file: JournalFile::for_node(Path::new("/")),
             manager: ComponentManager::new(Path::new(MANIFESTS_DIR), &stopped_dir()),
             backup_path: backup_path.into(),
-        };
-        node.loaded_rollback_action = node.current_rollback_action();
-        Ok(node)
+        }
     }
 
     fn current_rollback_action(&self) -> Option<RollbackAction> {

@@ -1,12 +1,12 @@
 //! Builds instructions for a machine that has no control-plane files. It can either join the
-//! healthy nodes or take over a lost node's files from a backup.
+//! healthy nodes or replace the whole control plane from a backup.
 
-use crate::control_plane::STATE_DIR;
 use crate::error::Result;
-use crate::instructions::{cluster_restore, kubeadm};
-use platform::control_plane::MANIFESTS_DIR;
-use restore::{RestoreSource, cluster_uid, find_latest_backup, resolve_snapshot};
-use std::path::Path;
+use crate::instructions::{cluster_restore, kubeadm, new_machine};
+use platform::Platform;
+use policy::metadata::BackupMetadata;
+use restore::{RecoveryTarget, RestoreSource, cluster_uid, find_latest_backup, resolve_snapshot};
+use std::path::{Path, PathBuf};
 use text::escape::one_line;
 use text::manual_steps::format_numbered;
 use text::shell::ShellCommand;
@@ -18,7 +18,11 @@ const KUBEADM_PATHS: [&str; 3] = [
     "/opt/bin/kubeadm",
 ];
 
-pub(super) fn instructions(backups: &Path, requested: Option<&str>) -> Result<Vec<String>> {
+pub(super) fn instructions(
+    backups: &Path,
+    requested: Option<&str>,
+    target: Option<RecoveryTarget>,
+) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     if KUBEADM_PATHS.iter().any(|path| Path::new(path).exists()) {
         let hostname = rustix::system::uname();
@@ -31,55 +35,66 @@ pub(super) fn instructions(backups: &Path, requested: Option<&str>) -> Result<Ve
         let steps = kubeadm::replace_node(&hostname, "HEALTHY-NODE");
         lines.extend(format_numbered(&steps));
     }
-    lines.extend(extraction_instructions(backups, requested)?);
+    lines.extend(restore_instructions(backups, requested, target)?);
     Ok(lines)
 }
 
-/// Returns the instructions for extracting the control-plane files from a backup.
-///
-/// Manifests are extracted to the directory for stopped pods, because the kubelet would otherwise
-/// start an empty etcd. Journals are skipped: a backup taken during a paused restore has a stale
-/// one.
-fn extraction_instructions(backups: &Path, requested: Option<&str>) -> Result<Vec<String>> {
+/// Returns whether the requested backup can be restored onto a blank machine.
+pub(super) fn is_supported(backups: &Path, requested: Option<&str>) -> bool {
+    matches!(find_backup(backups, requested), Ok(Some((_, record))) if has_portable_files(&record))
+}
+
+fn has_portable_files(record: &BackupMetadata) -> bool {
+    let platforms = [Platform::Kubeadm, Platform::Kubespray, Platform::Systemd];
+    platforms
+        .map(Platform::name)
+        .contains(&record.platform.as_str())
+}
+
+fn find_backup(
+    backups: &Path,
+    requested: Option<&str>,
+) -> Result<Option<(PathBuf, BackupMetadata)>> {
     let path = match requested {
         Some(requested) => resolve_snapshot(requested, backups)?.path,
         None => match find_latest_backup(backups, |_| true, cluster_uid) {
             Ok(Some(latest)) => backups.join(latest.entry.name),
-            Ok(None) | Err(_) => return Ok(Vec::new()),
+            Ok(None) | Err(_) => return Ok(None),
         },
     };
-    let Some(record) = RestoreSource::open(&path)?.record else {
-        return Ok(Vec::new());
+    Ok(RestoreSource::open(&path)?
+        .record
+        .map(|record| (path, record)))
+}
+
+fn restore_instructions(
+    backups: &Path,
+    requested: Option<&str>,
+    target: Option<RecoveryTarget>,
+) -> Result<Vec<String>> {
+    let command = ShellCommand::new(cluster_restore::COMMAND);
+    let command = match find_backup(backups, requested)? {
+        Some((path, record)) if has_portable_files(&record) => command.arg(path.display()),
+        Some((path, record)) if record.platform != Platform::Plain.name() => {
+            let steps = new_machine::platform_steps(
+                &record.platform,
+                &std::path::absolute(path)?.to_string_lossy(),
+                target,
+            );
+            let mut lines = vec![format!(
+                "The backup is from {}, which has its own procedure for a new machine:",
+                one_line(&record.platform)
+            )];
+            lines.extend(format_numbered(&steps));
+            return Ok(lines);
+        }
+        None if requested.is_none() => command.literal("s3://BUCKET/PREFIX --offsite-key KEY-FILE"),
+        _ => {
+            return Ok(vec![
+                "The backup has no control-plane files from which to set up this machine.".into(),
+            ]);
+        }
     };
-    let mut files = record.sha256.keys();
-    let Some(archive) = files.find(|name| name.ends_with(".tar.gz")) else {
-        return Ok(Vec::new());
-    };
-    let archive = path.join(archive);
-    let manifests = MANIFESTS_DIR.trim_start_matches('/');
-    let unpack = ShellCommand::new("tar")
-        .option("-xzpf", archive.display())
-        .flag("-C /")
-        .option("--exclude", format!("{STATE_DIR}/*.json"))
-        .option(
-            "--transform",
-            format!("s,^{manifests}/,{STATE_DIR}/manifests/,"),
-        );
-    let unpack = format!("   {unpack}");
-    let commands = match record.platform.as_str() {
-        "kubeadm" => [unpack, "   systemctl restart kubelet".into()],
-        "kubespray" | "systemd" => [unpack, "   systemctl daemon-reload".into()],
-        _ => return Ok(Vec::new()),
-    };
-    let mut lines = vec![format!(
-        "Backup {} contains the control-plane files and certificates for node {}. Use them only \
-         if no other control-plane node is healthy. This machine must have the same node name \
-         and IP address as the original, because the files refer to them.\nExtract the files \
-         (this does not start the control plane), then run cluster-restore again:",
-        path.display(),
-        one_line(&record.node)
-    )];
-    lines.extend(commands);
-    lines.push(format!("   {}", cluster_restore::COMMAND));
-    Ok(lines)
+    Ok(vec!["If all control-plane nodes are lost, restore the cluster onto this machine, under its own \
+         name and address. Preview the restore with:".into(), format!("   {}", command.flag("--dry-run"))])
 }

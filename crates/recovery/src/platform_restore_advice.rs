@@ -61,11 +61,22 @@ pub(super) async fn platform_restore_advice(
         let others = others_with_quorum(etcd, backups, own_member).await;
         if !others.is_empty() {
             let text = repair_member_instructions(etcd, &others)?;
-            return Ok(PlatformRestoreAdvice { text, has_quorum });
+            return Ok(PlatformRestoreAdvice {
+                text,
+                has_quorum,
+                is_new_machine: false,
+            });
         }
     }
     let text = instructions(etcd, backups, (requested, target), has_quorum)?;
-    Ok(PlatformRestoreAdvice { text, has_quorum })
+    let is_new_machine = etcd.platform == Platform::Plain
+        && !has_quorum
+        && new_machine_instructions::is_supported(backups, requested);
+    Ok(PlatformRestoreAdvice {
+        text,
+        has_quorum,
+        is_new_machine,
+    })
 }
 
 /// Returns the members in the newest backup that have quorum without this node.
@@ -141,7 +152,9 @@ fn instructions(
         ));
     }
     if etcd.platform == Platform::Plain {
-        lines.extend(new_machine_instructions::instructions(backups, requested)?);
+        lines.extend(new_machine_instructions::instructions(
+            backups, requested, target,
+        )?);
         lines.push(
             "To restore a backup to a data directory manually, see `etcd-lifeboat restore \
              --help` and docs/runbooks/manual-restore.md"

@@ -119,7 +119,11 @@ fn copy_used_ranges(
     copy: &DatabaseCopy,
     monitor: &dyn ProgressMonitor,
 ) -> Result<(), RestoreError> {
-    const CHUNK_BYTES: u64 = 64 << 20;
+    let chunk_bytes = if monitor.is_background() {
+        durable_file::SYNC_INTERVAL_BYTES
+    } else {
+        64 << 20
+    };
     let (file, unused) = (&copy.file, &copy.unused);
     let failed = || RestoreError::io("write", &copy.path);
     let total_bytes = source.file.size_bytes();
@@ -148,7 +152,7 @@ fn copy_used_ranges(
         let hole = rustix::fs::seek(&source.file, SeekFrom::Hole(start)).unwrap_or(total_bytes);
         let end = hole
             .min(used_end)
-            .min(start.saturating_add(CHUNK_BYTES))
+            .min(start.saturating_add(chunk_bytes))
             .max(start);
         if start < end {
             durable_file::copy_range(file, &source.file, start, end).map_err(failed())?;

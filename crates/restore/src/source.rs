@@ -9,6 +9,7 @@ use etcd_file::membership::StoredMember;
 use etcd_file::new_cluster::DatabaseInfo;
 use etcd_file::snapshot_trailer::{SnapshotTrailer, TRAILER_BYTES};
 use etcd_file::{LengthLimitedFile, ReadAt};
+use host::archived_node::ArchivedNode;
 use host::control_plane_archive::{read_archive, search_archive};
 use policy::metadata::{BackupMetadata, Level};
 use repository::directory::StoredBackup;
@@ -131,15 +132,20 @@ impl RestoreSource {
         self.archive(&|path| search_archive(path, text))
     }
 
-    fn archive(
+    /// Loads the control-plane archive, if any, except for files larger than `max_file_bytes`.
+    pub fn archived_node(&self, max_file_bytes: u64) -> Result<ArchivedNode, RestoreError> {
+        self.archive(&|path| ArchivedNode::load(path, max_file_bytes))
+    }
+
+    fn archive<T: Default>(
         &self,
-        read: &dyn Fn(&Path) -> io::Result<ArchivedFiles>,
-    ) -> Result<ArchivedFiles, RestoreError> {
+        read: &dyn Fn(&Path) -> io::Result<T>,
+    ) -> Result<T, RestoreError> {
         let record = self.record.as_ref();
         let name =
             record.and_then(|record| record.sha256.keys().find(|name| is_archive_file(name)));
         let (Some(name), Some(dir)) = (name, self.path.parent()) else {
-            return Ok(BTreeMap::new());
+            return Ok(T::default());
         };
         let path = dir.join(name);
         read(&path).map_err(RestoreError::io("read", &path))

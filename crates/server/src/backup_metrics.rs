@@ -39,6 +39,7 @@ impl Collector for ServerStatus {
         self.encode_newest(&mut out)?;
         self.encode_quota(&mut out)?;
         self.defragmentation.encode(&mut out)?;
+        self.drills.encode(&mut out)?;
         self.encode_other_etcds(&mut out)?;
         self.encode_change_log(&mut out)?;
         self.encode_repository(&mut out)?;

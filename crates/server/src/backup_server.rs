@@ -7,8 +7,10 @@ use crate::http::listener;
 #[cfg(feature = "kubernetes")]
 use crate::http::secure::{self, MetricsTlsConfig};
 use crate::main_loop::MainLoop;
+use crate::state::drill::DrillMode;
 use crate::state::{ServerState, StaticConfig};
 use crate::supervisor;
+use crate::tasks::drill::DrillTask;
 use crate::tasks::upgrade_readiness::{self, UpgradeCheckFn};
 #[cfg(feature = "offsite")]
 use crate::upload::config::UploadMode;
@@ -35,6 +37,7 @@ pub struct BackupServerOptions {
     pub defragment_between: Option<DefragWindow>,
     /// The address for `/metrics`, `/healthz` and `/readyz`.
     pub listen: SocketAddr,
+    pub drills: DrillMode,
     pub check_upgrade: UpgradeCheckFn,
     /// Also serves `/metrics` over TLS.
     #[cfg(feature = "kubernetes")]
@@ -65,6 +68,13 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
     supervisor::spawn("backup directory scan", move || {
         scan_state.clone().watch_repository()
     });
+    state.update_drills(|drills| drills.off_by_flag = options.drills == DrillMode::Off);
+    let drills = DrillTask {
+        node: options.node.clone(),
+        state: state.clone(),
+        mode: options.drills,
+    };
+    supervisor::spawn("restore drills", move || drills.clone().run());
     let check_state = state.clone();
     supervisor::spawn("upgrade check", move || {
         upgrade_readiness::check_periodically(check_state.clone(), options.check_upgrade)
@@ -120,6 +130,15 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
         spawn_extra,
     );
     main_loop.run().await;
+    // After an uninstallation, no server would remove the copy of the database.
+    let was_active = state.is_active();
+    state.set_standby(true);
+    if was_active {
+        let removing = supervisor::run_at_low_priority(move || {
+            drill::nightly::remove_scratch(state.repository())
+        });
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(1), removing).await;
+    }
 }
 
 impl BackupServerOptions {

@@ -34,6 +34,7 @@ pub use cluster::backup_watch::raise_oom_score;
 pub use cluster::sidecar_credential::{SidecarCredentialError, SidecarKubeCredential};
 #[cfg(feature = "kubernetes")]
 pub use http::secure::{MetricsCertFiles, MetricsTlsConfig};
+pub use state::drill::DrillMode;
 pub use tasks::upgrade_readiness::UpgradeCheckFn;
 #[cfg(feature = "offsite")]
 pub use upload::config::{

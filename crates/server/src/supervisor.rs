@@ -39,6 +39,22 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
     }
 }
 
+/// Runs `work` on a low-priority thread, which a hung disk can block without harm. Returns `None` if
+/// it panics.
+pub(crate) async fn run_at_low_priority<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    const LOWEST_PRIORITY: i32 = 19;
+    let (sender, result) = tokio::sync::oneshot::channel();
+    let run = move || {
+        // On Linux, this affects only the calling thread.
+        let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+        let _ = sender.send(work());
+    };
+    std::thread::Builder::new().spawn(run).ok()?;
+    result.await.ok()
+}
+
 /// Locks `mutex` even if it is poisoned, because a task that panics is restarted.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

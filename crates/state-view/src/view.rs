@@ -229,6 +229,14 @@ impl StateView {
         })
     }
 
+    #[must_use]
+    pub fn with_scratch_dir(self, dir: &Path) -> Self {
+        StateView {
+            scratch_dir: dir.into(),
+            ..self
+        }
+    }
+
     /// Returns the snapshot that is read. The other files in its backup are from the same time.
     pub fn source(&self) -> &RestoreSource {
         &self.source

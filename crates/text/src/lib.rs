@@ -4,3 +4,4 @@ pub mod display;
 pub mod escape;
 pub mod manual_steps;
 pub mod shell;
+pub mod tabular;

@@ -21,3 +21,6 @@ docsUrl: docs
 # Additional host directories to mount, for API server files outside the default mounts, such as
 # /srv/audit.
 nodeDirectories: []
+# etcd image that nightly restore drills start in a Job, such as registry.k8s.io/etcd:3.6.6-0. If
+# it is empty, drills do not start etcd.
+drillImage: ""

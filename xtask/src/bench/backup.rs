@@ -39,6 +39,9 @@ pub(super) struct Args {
     /// Measure only the default source, which needs less than half as much disk space
     #[arg(long)]
     default_only: bool,
+    /// Compare the default backup with restore drills on the same disk
+    #[arg(long, conflicts_with = "default_only")]
+    drills: bool,
     /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -108,7 +111,20 @@ pub(super) fn run(args: &Args) -> Result<()> {
         )
     };
     let default = ours("backup (default)", "auto");
-    let turns = if args.default_only {
+    let drill = |name, etcd: Option<PathBuf>| -> Contender<'_> {
+        let lifeboat = &lifeboat;
+        (
+            name,
+            Box::new(move || vec![drill_command(lifeboat, disk, etcd.as_deref())]),
+        )
+    };
+    let turns = if args.drills {
+        vec![
+            default,
+            drill("drill", None),
+            drill("drill with etcd", Some(binaries.etcd.clone())),
+        ]
+    } else if args.default_only {
         vec![default]
     } else {
         vec![theirs, default, ours("backup --source file", "file")]
@@ -204,7 +220,7 @@ fn in_turns<'t>(
         );
         Ok((cost, puts))
     };
-    for turn in turns.iter().filter(|(name, _)| *name != THEIRS) {
+    for turn in turns.iter().filter(|(name, _)| name.starts_with("backup")) {
         backup(turn, ", first backup of the day")?;
     }
     let mut results: Vec<Measurements<'_>> = turns
@@ -238,6 +254,18 @@ pub(super) fn cluster_backup(
         .arg(server.data_dir())
         .arg("--backup-dir")
         .arg(repository);
+    command
+}
+
+/// Runs at the priority of a nightly drill. Without a `PATH`, it finds no etcd by itself.
+fn drill_command(lifeboat: &Path, disk: &Path, etcd: Option<&Path>) -> Command {
+    let mut command = Command::new("nice");
+    command
+        .args(["-n19", "env", "PATH="])
+        .arg(lifeboat)
+        .current_dir(disk);
+    command.args(["drill", "--backup-dir=auto", "--scratch-dir=."]);
+    command.args(etcd.map(|etcd| format!("--etcd={}", etcd.display())));
     command
 }
 

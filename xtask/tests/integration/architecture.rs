@@ -341,10 +341,11 @@ fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
 
 #[test]
 fn pure_code_uses_no_files_network_or_clock() {
-    const PURE: [&str; 28] = [
+    const PURE: [&str; 32] = [
         "backup/src/quota/forecast.rs",
         "change-log/src",
         "cluster-api/src",
+        "drill/src/schedule.rs",
         "etcd-file/src",
         "etcd-space/src/plan",
         "kubernetes-objects/src",
@@ -362,6 +363,9 @@ fn pure_code_uses_no_files_network_or_clock() {
         "recovery/src/instructions",
         "recovery/src/journal",
         "repository/src/logbook/daily_summary.rs",
+        "repository/src/logbook/audit.rs",
+        "repository/src/logbook/cadence.rs",
+        "repository/src/logbook/drill_event.rs",
         "repository/src/logbook/event.rs",
         "repository/src/logbook/format.rs",
         "repository/src/logbook/resource_sizes.rs",

@@ -58,6 +58,18 @@ pub fn parse_source_annotation(
     }
 }
 
+/// Annotation: `off` turns off the nightly restore drills.
+pub const DRILLS: &str = "lifeboat.etcd.io/drills";
+
+pub fn are_drills_off(annotations: &BTreeMap<String, String>) -> Result<bool, InvalidSetting> {
+    let is_off = parse_annotation(annotations, DRILLS, |text| match text {
+        "on" | "true" => Ok(false),
+        "off" | "false" => Ok(true),
+        _ => Err("use on or off"),
+    });
+    Ok(is_off?.unwrap_or(false))
+}
+
 fn parse_annotation<T, E: Display>(
     annotations: &BTreeMap<String, String>,
     key: &str,

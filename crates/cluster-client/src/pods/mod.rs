@@ -3,5 +3,6 @@
 pub mod backup_hold;
 pub mod exec;
 pub mod failure_diagnosis;
+pub mod logbook;
 pub mod remote_process;
 pub mod server_lookup;

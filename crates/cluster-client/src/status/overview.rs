@@ -17,6 +17,7 @@ use crate::status::operator_problem::OperatorHealth;
 use crate::status::warnings;
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::StatusReason;
+use cluster_api::drill_status::DrillStatus;
 use cluster_api::freshness::{NodeFreshness, NodeFreshnessInput, evaluate_node};
 use cluster_api::resources::{
     Backup, DEFAULT_BACKUP, FormerClusterStatus, HistoryStatus, NodeBackup, NodeBackupEntry,
@@ -93,6 +94,8 @@ pub struct NodeOverview {
     /// The node's off-site backups, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offsite: Option<OffsiteStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drill: Option<DrillStatus>,
     /// The result of the node's latest upgrade check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_upgrade: Option<UpgradeStatus>,
@@ -265,6 +268,13 @@ impl OverviewInputs {
         }
         let offsite = nodes.iter().filter_map(|row| row.offsite.as_ref());
         warnings.extend(warnings::untested_key_warning(offsite, now));
+        for row in &nodes {
+            warnings.extend(
+                row.drill
+                    .iter()
+                    .flat_map(|drill| warnings::drill_warnings(&row.node, drill)),
+            );
+        }
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
         warnings.extend(warnings::blocked_upgrade_warning(upgrades, now));
         ClusterOverview {
@@ -411,6 +421,7 @@ fn row(observation: &NodeFreshnessInput<'_>, verdict: NodeFreshness) -> NodeOver
         backups: status.backups,
         volume: status.volume,
         offsite: status.offsite,
+        drill: status.drill,
         next_upgrade: status.next_upgrade,
         former_clusters: status.former_clusters,
         other_etcds: status.other_etcds,

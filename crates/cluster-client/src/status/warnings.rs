@@ -1,5 +1,6 @@
-//! Builds the `status` messages about off-site backups and the next Kubernetes upgrade.
+//! Builds the `status` messages about off-site backups, drills and the next Kubernetes upgrade.
 
+use cluster_api::drill_status::DrillStatus;
 use cluster_api::resources::{OffsiteStatus, UpgradeStatus};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
@@ -76,6 +77,21 @@ pub(crate) fn untested_key_warning<'c>(
             .arg(url)
             .flag("--offsite-key FILE")
     ))
+}
+
+pub(crate) fn drill_warnings(node: &str, drill: &DrillStatus) -> Vec<String> {
+    let failed = drill.last.iter().filter(|last| !last.passed).map(|last| {
+        format!(
+            "{node}: the restore drill of backup {} {}. The node repeats the drill every night until \
+             it passes",
+            last.backup, last.message
+        )
+    });
+    let skipped = drill
+        .skipped
+        .iter()
+        .map(|reason| format!("{node}: a restore drill was skipped: {reason}"));
+    failed.chain(skipped).collect()
 }
 
 /// Older results of the upgrade check are ignored. Nodes run the check once a day.

@@ -116,6 +116,17 @@ impl Drop for MemoryPermit {
     }
 }
 
+/// Returns how much memory is left within this process's limit, or `None` if it has no limit.
+pub fn unused_limit_bytes() -> Option<u64> {
+    let cgroup = Cgroup::current()?;
+    let all = cgroup
+        .other_processes()
+        .into_iter()
+        .chain(Process::new(std::process::id()));
+    let used: u64 = all.map(|process| process.anonymous_bytes).sum();
+    Some(cgroup.limit_bytes.saturating_sub(used))
+}
+
 fn cgroup_shared_with_server() -> Option<Cgroup> {
     let cgroup = Cgroup::current().filter(|cgroup| cgroup.limit_bytes <= MAX_GUARDED_BYTES)?;
     let has_server = cgroup.other_processes().iter().any(Process::is_server);

@@ -38,7 +38,7 @@ pub(crate) struct SourceArgs {
     /// you append #NAME, #NODE or #@LINEAGE
     #[cfg(feature = "offsite")]
     #[arg(long, value_name = "FILE")]
-    offsite_key: Option<PathBuf>,
+    pub(crate) offsite_key: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, clap::Args)]
@@ -71,6 +71,8 @@ pub(crate) struct ResolvedSource {
     pub(crate) selected: SelectedSnapshot,
     /// A URL that identifies exactly this off-site backup, on any machine.
     pub(crate) url: Option<String>,
+    /// Whether this is an older off-site backup, because the selected one is unusable.
+    pub(crate) is_fallback: bool,
     #[cfg(feature = "offsite")]
     _fetched: Option<TempDownload>,
 }
@@ -115,6 +117,7 @@ impl SourceArgs {
         Ok(ResolvedSource {
             selected: disambiguate_latest(resolve_snapshot(text, root)?, root)?,
             url: None,
+            is_fallback: false,
             #[cfg(feature = "offsite")]
             _fetched: None,
         })
@@ -248,8 +251,8 @@ impl<'n> OffsiteBackupUrl<'n> {
             anyhow::anyhow!("cannot create a directory in {}: {error}", dir.display())
         })?;
         let fetched = TempDownload(scratch);
-        let (path, url) = match self.download_foreign_snapshot(&fetched.0.path)? {
-            Some(snapshot) => (snapshot, None),
+        let (path, url, is_fallback) = match self.download_foreign_snapshot(&fetched.0.path)? {
+            Some(snapshot) => (snapshot, None, false),
             None => {
                 let downloaded = self.download_to(key, &fetched.0.path);
                 let downloaded = downloaded.map_err(|error| match error.downcast_ref() {
@@ -264,12 +267,13 @@ impl<'n> OffsiteBackupUrl<'n> {
                 })?;
                 // The URL as given could select a different backup on another node or a minute later.
                 let url = format!("{}#{}", self.store, downloaded.fragment);
-                (downloaded.path, Some(url))
+                (downloaded.path, Some(url), downloaded.is_fallback)
             }
         };
         Ok(ResolvedSource {
             selected: resolve_snapshot(&path, root)?,
             url,
+            is_fallback,
             _fetched: Some(fetched),
         })
     }

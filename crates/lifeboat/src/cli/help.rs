@@ -34,6 +34,7 @@ pub(crate) const GROUPS: &[CommandGroup] = &[
             "backup-server",
             "list",
             "verify",
+            "drill",
             "hold",
             "prune",
             "offsite",
@@ -73,7 +74,10 @@ pub(crate) const GROUPS: &[CommandGroup] = &[
 
 #[cfg(feature = "kubernetes")]
 pub(crate) const PLUGIN_GROUPS: &[CommandGroup] = &[
-    ("Backup commands", &["backup", "list", "hold", "export"]),
+    (
+        "Backup commands",
+        &["backup", "list", "hold", "export", "report"],
+    ),
     ("Recovery commands", &["restore", "runbook"]),
     ("History commands", &["get", "history", "diff"]),
     (

@@ -82,6 +82,12 @@ pub(crate) struct Args {
     /// would shrink by at least 10%. Only one member is defragmented at a time [default: never]
     #[arg(long, value_name = "HH:MM-HH:MM", help_heading = None)]
     defragment_between: Option<DefragWindow>,
+    /// Do not run nightly restore drills
+    #[arg(long, help_heading = None)]
+    no_drills: bool,
+    /// During a drill, wait for the operator to start etcd in a Job
+    #[arg(long, hide = true)]
+    drill_job: bool,
     #[command(flatten)]
     node: NodeArgs,
     #[cfg(feature = "offsite")]
@@ -138,6 +144,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         plan,
         defragment_between: args.defragment_between,
         listen: args.listen,
+        drills: match (args.no_drills, args.drill_job) {
+            (true, _) => server::DrillMode::Off,
+            (false, true) => server::DrillMode::WithJob,
+            (false, false) => server::DrillMode::WithoutEtcd,
+        },
         check_upgrade: |backup_path| Ok(upgrade_check::check_local_backups(backup_path)?),
         #[cfg(feature = "kubernetes")]
         secure_listener: args.secure_metrics.listener(),

@@ -19,8 +19,9 @@ use text::escape::{counted, json_line};
 
 /// Show a daily summary of backup and etcd activity on this node
 ///
-/// The summary includes backups, failures, off-site uploads, database size, restores and version
-/// changes for the last 13 months. Dates are in UTC, and the most recent day is listed first.
+/// The summary includes backups, failures, off-site uploads, database size, restores, drills and
+/// version changes for the last 13 months. Dates are in UTC, and the most recent day is listed
+/// first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -155,6 +156,7 @@ fn describe_event(line: &RawLogbookLine) -> String {
             };
             format!("etcd was reset or restored ({cause})")
         }
+        Ok(LogbookEvent::Drill(drill)) => format!("drill {drill}"),
         Ok(LogbookEvent::Restore(restore)) => describe_restore(&restore),
         // The event was written by a newer version.
         _ => {

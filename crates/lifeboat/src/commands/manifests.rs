@@ -39,6 +39,10 @@ pub(crate) struct Args {
     /// outside the directories that are mounted by default
     #[arg(long, value_name = "DIR", value_parser = parse_node_directory)]
     node_directory: Vec<String>,
+    /// etcd image that nightly restore drills start in a Job. Use the version that the cluster runs
+    /// [default: drills do not start etcd]
+    #[arg(long, value_name = "IMAGE", value_parser = operator::install::drill_admission::parse_image)]
+    drill_image: Option<String>,
     /// Image pull Secret in the operator's namespace (can be repeated)
     #[arg(long, value_name = "NAME")]
     image_pull_secret: Vec<String>,
@@ -62,6 +66,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         image: args.image,
         namespace: target.namespace().into(),
         target,
+        drill_image: args.drill_image,
         crds: args.crds,
         monitoring: args.monitoring,
         node_directories: args.node_directory,

@@ -5,6 +5,7 @@ pub(crate) mod backup_server;
 pub(crate) mod cluster_restore;
 pub(crate) mod diff;
 pub(crate) mod documentation;
+pub(crate) mod drill;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod export;
 pub(crate) mod hold;
@@ -22,6 +23,8 @@ pub(crate) mod offsite;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod operator;
 pub(crate) mod prune;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod report;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod request_backup;
 pub(crate) mod restore;

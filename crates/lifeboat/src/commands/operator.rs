@@ -48,6 +48,10 @@ pub(crate) struct Args {
     /// control-plane files. The installed manifests must allow access to this directory
     #[arg(long, value_name = "DIR", value_parser = parse_node_directory)]
     node_directory: Vec<String>,
+    /// etcd image that nightly restore drills start in a Job. Use the version that the cluster runs
+    /// [default: drills do not start etcd]
+    #[arg(long, value_name = "IMAGE", value_parser = operator::install::drill_admission::parse_image)]
+    drill_image: Option<String>,
     /// Storage mode for Backup/default: auto, auto-pvc, hostPath or pvc. Controls whether backups
     /// are also copied from the local disks to persistent volumes. The lifeboat.etcd.io/storage
     /// annotation on Backup/default takes precedence
@@ -114,6 +118,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         identity,
         controllers,
         layout,
+        drill_image: args.drill_image,
         node_directories: args.node_directory,
         storage,
         secure_metrics: secure_listener.is_some(),

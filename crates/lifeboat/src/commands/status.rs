@@ -3,7 +3,7 @@
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
-use crate::cli::output::{self, Format, or_dash};
+use crate::cli::output::{self, Format, format_duration, or_dash};
 use crate::cli::process_setup::runtime;
 use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
@@ -65,6 +65,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Table => {
             let nodes = Painter::stdout().columns(&table(&overview, now), &["STATE"]);
             nodes
+                + &describe_last_drill(&overview, now)
                 + &describe_previous_clusters(&overview)
                 + &describe_runbook(runbook.as_ref(), now)
         }
@@ -117,7 +118,10 @@ pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::SUCCESS)
 }
 
-async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<ClusterOverview> {
+pub(crate) async fn read_overview(
+    client: &Client,
+    now: Timestamp,
+) -> anyhow::Result<ClusterOverview> {
     let read = tokio::time::timeout(API_TIMEOUT, overview::read_overview(client, now)).await;
     read.map_err(|_| {
         anyhow!(
@@ -178,6 +182,21 @@ fn table(overview: &ClusterOverview, now: Timestamp) -> String {
     output::table(header, rows)
 }
 
+fn describe_last_drill(overview: &ClusterOverview, now: Timestamp) -> String {
+    let drills = overview
+        .nodes
+        .iter()
+        .filter_map(|node| Some((&node.node, node.drill.as_ref()?.last.as_ref()?)));
+    let Some((node, drill)) = drills.max_by_key(|(_, drill)| &drill.finished_at) else {
+        return String::new();
+    };
+    let age = format_age(&drill.finished_at, now);
+    format!(
+        "\n{}\n",
+        output::one_line(&format!("Last drill ({node}, {age}): {}", drill.message))
+    )
+}
+
 fn describe_previous_clusters(overview: &ClusterOverview) -> String {
     let lines = overview.nodes.iter().flat_map(|node| {
         let previous = node.former_clusters.iter();
@@ -218,13 +237,4 @@ fn format_next_due(node: &NodeOverview, now: Timestamp) -> Option<String> {
     } else {
         "now".into()
     })
-}
-
-fn format_duration(seconds: i64) -> String {
-    match seconds {
-        ..120 => format!("{} s", seconds.max(0)),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} d", seconds / 86_400),
-    }
 }

@@ -1,11 +1,13 @@
 //! Tests that every object decoded from a backup matches what a real API server serves.
 
 use crate::simulator::options;
-use crate::support::node::{lifeboat, told};
+use crate::support::node::{lifeboat, text, told};
 use kube::api::{ListParams, PostParams};
 use kube::core::Request;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use test_support::etcd_binaries::require_default;
+use test_support::kubernetes::binaries;
 use test_support::kubernetes::cluster::TestCluster;
 use test_support::kubernetes::examples::{UpstreamExample, upstream_examples};
 
@@ -45,6 +47,38 @@ fn resources(cluster: &TestCluster, api_version: &str) -> BTreeMap<String, (Stri
     listed.collect()
 }
 
+/// Checks that an API server on the restored data lists what the drill has decoded.
+fn assert_passes_drill(snapshot: &std::path::Path) {
+    let (etcd, server) = (
+        require_default().unwrap().etcd,
+        binaries::require().unwrap().program("kube-apiserver"),
+    );
+    let output = lifeboat(&[
+        "drill",
+        text(snapshot),
+        "-ojson",
+        "--etcd",
+        text(&etcd),
+        "--api-server",
+        text(&server),
+    ]);
+    println!("{}", told(&output));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let steps = report["steps"].as_array().unwrap();
+    assert!(steps.iter().all(|step| step["result"] == "passed"));
+    let listed: u64 = steps[7]["detail"]
+        .as_str()
+        .unwrap()
+        .split(' ')
+        .nth(1)
+        .unwrap()
+        .parse()
+        .unwrap();
+    // Range allocations and the API server's own leases are stored, but not served.
+    let unlisted = report["objects"]["total"].as_u64().unwrap() - listed;
+    assert!(unlisted <= 4, "{unlisted}");
+}
+
 #[test]
 fn every_object_in_a_backup_reads_as_kubectl_shows_it() {
     let Some(options) = options(1) else {
@@ -73,6 +107,7 @@ fn every_object_in_a_backup_reads_as_kubectl_shows_it() {
     }
     assert!(created > 40, "{created}");
     let snapshot = cluster.member("node-1").snapshot("objects.db", &[]);
+    assert_passes_drill(&snapshot);
     let shown = lifeboat(&[
         "get",
         "all",

@@ -10,6 +10,7 @@ mod backup;
 mod change_log;
 mod cli;
 mod discovery;
+mod drill;
 mod history;
 mod incarnations;
 mod offsite;

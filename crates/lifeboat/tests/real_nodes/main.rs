@@ -6,6 +6,8 @@
     clippy::indexing_slicing
 )]
 
+mod drill;
+mod new_machine;
 mod operator;
 mod release;
 mod restore;

@@ -34,7 +34,7 @@ const RUNBOOKS: [&str; 5] = [
 
 /// The commands of the runbook block with this word after `sh`. Blocks that share a word must be
 /// identical, so that running one of them tests them all.
-fn block(word: &str) -> String {
+pub(crate) fn block(word: &str) -> String {
     let pages = RUNBOOKS.concat();
     let start = format!("```sh {word}\n");
     let blocks = pages.split(&start).skip(1).map(|rest| {
@@ -696,14 +696,8 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     );
     let lost = run(node, &all);
     assert!(lost.status.success(), "{}", told(&lost));
-    let said = refused(&nodes, "node1", "");
-    let commands = said.lines().filter(|line| line.starts_with("   "));
-    // The steps for joining a cluster that still runs come first.
-    let commands = commands.skip_while(|line| !line.contains("tar -xzpf"));
-    let commands = commands.take_while(|line| !line.contains("cluster-restore"));
-    let commands: Vec<_> = commands.collect();
-    assert!(commands.len() == 2, "{said}");
-    let unpacked = run(node, &commands.join("\n"));
+    let backup = format!("{REPOSITORY}/{}", nodes.kept("node1")[0]);
+    let unpacked = run(node, &block("extract").replace("BACKUP-PATH", &backup));
     assert!(unpacked.status.success(), "{}", told(&unpacked));
     assert_eq!(processes(node, "etcd"), Some(0), "nothing starts by itself");
     restore_first_choice(&nodes);

@@ -91,6 +91,25 @@ impl Catalog {
         self.successors(old).last().unwrap_or(old)
     }
 
+    /// Returns the histories that should still be growing. A restore onto new machines names no
+    /// predecessor, so a history also counts as over if its cluster reappeared after its end. That is
+    /// not certain enough for selecting or pruning backups.
+    pub fn expected_to_upload(&self) -> Vec<&ClusterHistory> {
+        let has_moved = |old: &ClusterHistory| {
+            let mut later = self
+                .histories
+                .iter()
+                .filter(|new| new.start() > end(&old.nodes) && new.id > old.id);
+            later.any(|new| {
+                pairs(&old.nodes, &new.nodes).any(|(a, b)| a.uid().is_some() && a.uid() == b.uid())
+            })
+        };
+        self.histories
+            .iter()
+            .filter(|own| own.successor.is_none() && !has_moved(own))
+            .collect()
+    }
+
     /// Returns when a history with data replaced `old`. An empty etcd replaces nothing.
     pub fn replaced_at(&self, old: &ClusterHistory) -> Option<Timestamp> {
         let replaced = std::iter::once(old).chain(self.successors(old));

@@ -51,7 +51,7 @@ impl NodeHistory {
         self.last().key.lineage.cluster
     }
 
-    pub(super) fn uid(&self) -> Option<&String> {
+    pub(crate) fn uid(&self) -> Option<&String> {
         self.tip.source.cluster.as_ref()
     }
 

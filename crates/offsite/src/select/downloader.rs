@@ -41,6 +41,8 @@ pub struct DownloadedBackup {
     pub report: VerifyReport,
     /// The URL fragment that selects exactly this backup.
     pub fragment: String,
+    /// Whether this is an older backup, because the selected one is unusable.
+    pub is_fallback: bool,
 }
 
 /// Returns the first of `order` that is not known to be lost.
@@ -92,7 +94,10 @@ impl BackupDownloader<'_> {
                 });
             }
             if !done.as_ref().is_err_and(FetchError::is_backup_specific) {
-                return done;
+                return done.map(|backup| DownloadedBackup {
+                    is_fallback: !is_same,
+                    ..backup
+                });
             }
         }
         // The first error explains why the best backup is unusable.
@@ -117,7 +122,7 @@ impl BackupDownloader<'_> {
                 name: backup.key.to_string(),
             });
         }
-        let seen = self.highest_seen_revision(backup);
+        let seen = self.highest_seen_revision(backup, entry.node.uid());
         let fetched = fetch(store, backup, identities, signer, to, seen, self.monitor);
         if let (Some(seen), Err(FetchError::AlreadyDownloaded { path })) = (seen, &fetched) {
             (self.notify)(SelectionNotice::StaleRevisionBump { seen, path });
@@ -131,6 +136,7 @@ impl BackupDownloader<'_> {
             path,
             report,
             fragment: self.exact_fragment(backup),
+            is_fallback: false,
         })
     }
 
@@ -208,8 +214,9 @@ impl BackupDownloader<'_> {
 
     /// Returns the highest revision that clients may have seen, if a restore bumped it far above
     /// that of `chosen`. Once the nodes' disks are lost, off-site backups are the only evidence.
-    /// Too high a value is harmless, so every backup of a node with the same name counts.
-    fn highest_seen_revision(&self, chosen: &OffsiteBackup) -> Option<i64> {
+    /// Too high a value is harmless, so every backup of a node with the same name or
+    /// Kubernetes cluster counts.
+    fn highest_seen_revision(&self, chosen: &OffsiteBackup, uid: Option<&String>) -> Option<i64> {
         let all = || {
             self.loaded
                 .catalog
@@ -217,7 +224,15 @@ impl BackupDownloader<'_> {
                 .flat_map(|(_, node)| node.backups())
         };
         let own = all().filter(|own| own.key.lineage.cluster == chosen.key.lineage.cluster);
-        let nodes: BTreeSet<_> = own.map(OffsiteBackup::node).collect();
+        let moved = self
+            .loaded
+            .catalog
+            .nodes()
+            .filter(|(_, node)| uid.is_some() && node.uid() == uid);
+        let nodes: BTreeSet<_> = own
+            .chain(moved.map(|(_, node)| node.last()))
+            .map(OffsiteBackup::node)
+            .collect();
         let revisions = all()
             .filter(|own| nodes.contains(own.node()))
             .map(|own| own.revision);

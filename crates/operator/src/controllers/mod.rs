@@ -2,6 +2,7 @@
 
 pub(crate) mod crd_problems;
 pub(crate) mod default_backup;
+pub(crate) mod drill;
 pub(crate) mod etcd_backup;
 pub(crate) mod etcd_backup_cleanup;
 pub(crate) mod etcd_backup_plan;

@@ -13,7 +13,7 @@ use cluster_api::annotations::tiered_retention::{
     parse_tiered_retention, tiered_retention_from_flags,
 };
 use cluster_api::annotations::{
-    excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
+    are_drills_off, excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
 };
 use cluster_api::conditions::{ConditionType, StatusReason};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
@@ -186,6 +186,7 @@ async fn apply_objects(
             .err()
             .or(requested.err())
             .or(excluded_key_prefixes(annotations).err())
+            .or(are_drills_off(annotations).err())
             .or(parse_defrag_window(annotations).err())
             .or(parse_source_annotation(annotations).err())
         {

@@ -343,6 +343,7 @@ mod tests {
         let client = server.client();
         let options = OperatorOptions {
             image: "image:1".into(),
+            drill_image: None,
             automated_backup: true,
             identity: "a".into(),
             controllers: EnabledControllers::all(),

@@ -187,7 +187,7 @@ fn own_pods_only(namespace: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
                 resource_rule(&["batch"], WRITES, &["cronjobs", "jobs"]),
             ]},
             "matchConditions": [{"name": "the-operator", "expression": is_service_account(namespace, OPERATOR_ACCOUNT)}],
-            "variables": pod_admission_rules::variables(),
+            "variables": pod_admission_rules::variables(pods.drill_image),
             "validations": pods.rules(),
         }),
     );

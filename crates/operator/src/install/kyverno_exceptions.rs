@@ -7,6 +7,7 @@ use crate::install::manifests::{InstallOptions, InstallPlatform, all};
 use crate::options::{EnabledControllers, OperatorOptions};
 use crate::workloads::cron_job::cron_job;
 use crate::workloads::daemon_set::daemon_set;
+use crate::workloads::drill_job::{DrillImages, drill_job};
 use crate::workloads::job::on_demand_job;
 use crate::workloads::volume_stateful_set::{
     VolumeClaimSettings, volume_reader_pod, volume_stateful_set,
@@ -143,6 +144,7 @@ fn workloads() -> Vec<Value> {
     };
     let options = OperatorOptions {
         image: IMAGE.into(),
+        drill_image: None,
         automated_backup: true,
         identity: String::new(),
         controllers: EnabledControllers::all(),
@@ -173,12 +175,21 @@ fn workloads() -> Vec<Value> {
     let created = [
         json!(servers),
         json!(on_demand_job(&servers, NODE)),
+        drill_job(
+            &DrillImages {
+                etcd: IMAGE,
+                worker: IMAGE,
+            },
+            NODE,
+            0,
+        ),
         json!(volume_set),
         json!(cron_job(&cluster, &options, "backup", &backup, None)),
         json!(volume_reader_pod(IMAGE, "", NODE)),
     ];
     let installed = all(&InstallOptions {
         image: IMAGE.into(),
+        drill_image: None,
         namespace: namespace.into(),
         target: InstallPlatform::Kubernetes,
         crds: false,

@@ -11,6 +11,7 @@ use crate::install::rbac::{
     agent_rules, named_rule, operator_rules, operator_rules_in_namespace, request_rules,
     role_and_binding, rule,
 };
+use crate::workloads::drill_job;
 use crate::workloads::pod_spec::control_plane_affinity;
 use crate::workloads::secure_metrics::{self, OPERATOR_PORT};
 use cluster_api::api_group::ApiGroup;
@@ -59,6 +60,8 @@ impl InstallPlatform {
 pub struct InstallOptions {
     /// The image of the operator and of the pods that it creates.
     pub image: String,
+    /// The etcd image for restore drills. Without one, they do not start etcd.
+    pub drill_image: Option<String>,
     /// The namespace of the operator: [`InstallPlatform::namespace`], or a placeholder.
     pub namespace: String,
     pub target: InstallPlatform,
@@ -133,12 +136,19 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
         (target == InstallPlatform::OpenShift).then(|| InstallPlatform::OpenShiftEtcd.namespace());
     let pods = PodPolicy {
         image: &install.image,
+        drill_image: install.drill_image.as_deref(),
         node_directories: &install.node_directories,
         secure_metrics: install.monitoring,
     };
     let policies = admission_policies::all(own_namespace, previous_namespace, &pods);
     manifests.extend(policies);
     manifests.extend(deployment(install));
+    manifests.extend(
+        install
+            .drill_image
+            .as_ref()
+            .map(|_| drill_job::network_policy(own_namespace)),
+    );
     if install.monitoring {
         let docs = install.docs_url.as_deref().unwrap_or(DEFAULT_DOCS_URL);
         manifests.extend(monitoring(
@@ -260,6 +270,12 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
         format!("--image={}", install.image),
         format!("--listen=0.0.0.0:{METRICS_PORT}"),
     ];
+    args.extend(
+        install
+            .drill_image
+            .iter()
+            .map(|image| format!("--drill-image={image}")),
+    );
     let directories = install.node_directories.iter();
     args.extend(directories.map(|path| format!("--node-directory={path}")));
     if install.monitoring {
@@ -354,7 +370,7 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
         let ports = API_SERVER_PORTS.map(|port| json!({"protocol": "TCP", "port": port}));
         rules.insert("egress".into(), json!([{"ports": ports}]));
     }
-    // All other pods use the host network, where a NetworkPolicy has no effect.
+    // Backup pods use the host network, where a NetworkPolicy has no effect.
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",

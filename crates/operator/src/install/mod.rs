@@ -7,6 +7,7 @@ mod admission_policies;
 pub mod api_group_migration;
 mod crd_migration;
 pub(crate) mod crds;
+pub mod drill_admission;
 pub mod etcd_sidecar;
 pub mod kyverno_exceptions;
 pub mod manifests;

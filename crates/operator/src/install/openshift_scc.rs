@@ -179,6 +179,7 @@ mod tests {
     ) -> Vec<(&'static str, Value)> {
         let options = OperatorOptions {
             image: "image:1".into(),
+            drill_image: None,
             automated_backup: true,
             identity: "a".into(),
             controllers: EnabledControllers::all(),
@@ -237,6 +238,7 @@ mod tests {
         let cron_job = cron_job(&cluster, &options, "weekly", &valid, None);
         let installed = all(&InstallOptions {
             image: "image:1".into(),
+            drill_image: None,
             namespace: "etcd-lifeboat".into(),
             target,
             crds: true,

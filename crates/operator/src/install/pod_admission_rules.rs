@@ -6,7 +6,9 @@
 //! Kubernetes releases add. The rules must also admit the pods of earlier operators, because the
 //! manifests are applied while the previous version is still running.
 
+use crate::install::drill_admission::is_drill_job;
 use crate::workloads::daemon_set::{OFFSITE_CREDENTIALS, offsite_flags};
+use crate::workloads::drill_job;
 use crate::workloads::pod_spec::{PVC_MOUNT, READ_CAPABILITY};
 use crate::workloads::secure_metrics::{self, CERTIFICATE, POD_IP_VARIABLE, SERVER_PORT};
 use cluster_client::object_names::{
@@ -87,16 +89,19 @@ const FLAG_PREFIXES: [&str; 17] = [
 /// The installation-specific parts of the allow-lists.
 pub(crate) struct PodPolicy<'p> {
     pub(crate) image: &'p str,
+    pub(crate) drill_image: Option<&'p str>,
     pub(crate) node_directories: &'p [String],
     pub(crate) secure_metrics: bool,
 }
 
 /// Returns the CEL variables that the rules use.
-pub(crate) fn variables() -> Value {
+pub(crate) fn variables(drill_image: Option<&str>) -> Value {
+    let is_drill = is_drill_job(drill_image);
     let template = "object.kind == 'CronJob' ? dyn(object).spec.jobTemplate.spec.template : dyn(object).spec.template";
     let variables = [
         ("template", template),
         ("pod", "variables.template.spec"),
+        ("isDrill", &is_drill),
         ("container", "variables.pod.containers[0]"),
         ("args", "variables.container.?args.orValue([])"),
         ("volumes", "variables.pod.?volumes.orValue([])"),
@@ -122,6 +127,7 @@ impl PodPolicy<'_> {
         let repository = image_repository(self.image);
         let mut exact_flags = offsite_flags().to_vec();
         exact_flags.extend([
+            drill_job::SERVER_FLAG.into(),
             format!("--backup-dir={HOST_BACKUP_DIR}"),
             format!("--backup-dir={PVC_MOUNT}"),
             format!("--volume-path={VOLUME_MOUNT}"),
@@ -147,13 +153,17 @@ impl PodPolicy<'_> {
             (json!(exact_flags), json!(FLAG_PREFIXES), json!(sources));
         vec![
             rule(
+                &format!("variables.args != {}", json!(drill::job::WORKER_ARGS)),
+                "for a drill requires --drill-image, and must not be modified, not even by a webhook",
+            ),
+            rule(
                 "variables.pod.containers.size() == 1",
                 "must have exactly one container",
             ),
             only_fields("variables.pod", &POD_FIELDS),
             only_fields("variables.container", &CONTAINER_FIELDS),
             // Allow any version, because two versions run during an operator upgrade.
-            rule(
+            rule_for_all(
                 &format!(
                     "[variables.container.image].all(image, image == '{repository}' || ((image.startsWith('{repository}:') || image.startsWith('{repository}@')) && !image.substring(size('{repository}')).contains('/')))"
                 ),
@@ -333,7 +343,7 @@ fn privilege_rules() -> Vec<Value> {
                  capabilities (only {READ_CAPABILITY} may be added)"
             ),
         ),
-        rule(
+        rule_for_all(
             &format!(
                 "variables.template.?metadata.?annotations.orValue({{}}).all(key, !{annotations}.exists(prefix, key.startsWith(prefix)))"
             ),
@@ -357,7 +367,12 @@ fn privilege_rules() -> Vec<Value> {
     ]
 }
 
+/// Returns a rule for every pod but a drill's, which has to match its specification exactly.
 fn rule(expression: &str, requirement: &str) -> Value {
+    rule_for_all(&format!("variables.isDrill || ({expression})"), requirement)
+}
+
+fn rule_for_all(expression: &str, requirement: &str) -> Value {
     json!({"expression": expression, "message": format!("an etcd-lifeboat pod {requirement}")})
 }
 
@@ -369,7 +384,7 @@ fn has_only(object: &str, fields: &[&str]) -> String {
 /// Returns a rule whose message names the first disallowed field.
 fn only_fields(object: &str, fields: &[&str]) -> Value {
     json!({
-        "expression": has_only(object, fields),
+        "expression": format!("variables.isDrill || {}", has_only(object, fields)),
         "messageExpression": format!(
             "'an etcd-lifeboat pod must not set ' + string({object}.filter(field, !(field \
              in {}))[0])",

@@ -69,6 +69,11 @@ pub(crate) fn daemon_set(
         args.extend(secure_metrics::flags(SERVER_PORT));
     }
     args.extend(offsite_flags());
+    args.extend(
+        options
+            .active_drill_image()
+            .map(|_| super::drill_job::SERVER_FLAG.into()),
+    );
     args.extend(options.server_flags.iter().cloned());
     // In OpenShift's etcd namespace, keep the container name that released commands expect.
     let container = match cluster.platform {
@@ -134,6 +139,7 @@ mod tests {
     fn options() -> OperatorOptions {
         OperatorOptions {
             image: "image:1".into(),
+            drill_image: None,
             automated_backup: true,
             identity: "a".into(),
             controllers: crate::options::EnabledControllers::all(),

@@ -3,6 +3,7 @@
 
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;
+pub(crate) mod drill_job;
 pub(crate) mod job;
 pub(crate) mod pod_spec;
 pub(crate) mod secure_metrics;

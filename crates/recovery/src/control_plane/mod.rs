@@ -5,6 +5,7 @@ mod data_dir_swap;
 mod error;
 mod journal_file;
 pub(crate) mod processes;
+pub(crate) mod programs;
 pub(crate) mod systemd_units;
 
 pub(crate) use component_manager::ComponentManager;

@@ -7,8 +7,6 @@
 use super::error::ControlPlaneError;
 use disk::durable_file;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use text::shell::ShellCommand;
 
 const SYSTEMD_UNIT_DIR: &str = "/etc/systemd/system";
 const DROP_IN: &str = "etcd-lifeboat.conf";
@@ -35,6 +33,13 @@ pub(super) fn stop(unit: &str) -> Result<(), ControlPlaneError> {
 
 /// Unblocks and starts a service. Does not wait for it to become ready.
 pub(super) fn start(unit: &str) -> Result<(), ControlPlaneError> {
+    unblock(unit)?;
+    // systemd refuses to start a unit that has hit its start limit.
+    let _ = systemctl(&["reset-failed", &service(unit)]);
+    systemctl(&["start", "--no-block", &service(unit)]).map(drop)
+}
+
+pub(crate) fn unblock(unit: &str) -> Result<(), ControlPlaneError> {
     let path = drop_in(unit);
     if is_blocked(unit) {
         durable_file::remove_file(&path).map_err(ControlPlaneError::io("remove", &path))?;
@@ -45,9 +50,7 @@ pub(super) fn start(unit: &str) -> Result<(), ControlPlaneError> {
         }
     }
     systemctl(&["daemon-reload"])?;
-    // systemd refuses to start a unit that has hit its start limit.
-    let _ = systemctl(&["reset-failed", &service(unit)]);
-    systemctl(&["start", "--no-block", &service(unit)]).map(drop)
+    Ok(())
 }
 
 /// Restarts the kubelet so that it forgets removed static pods. Running pods are not affected. A
@@ -82,14 +85,5 @@ fn service(unit: &str) -> String {
 }
 
 fn systemctl(args: &[&str]) -> Result<String, ControlPlaneError> {
-    let output = Command::new("systemctl").args(args).output();
-    let output = output.map_err(ControlPlaneError::io("run", Path::new("systemctl")))?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(ControlPlaneError::Command {
-            command: ShellCommand::from_argv("systemctl", args).into(),
-            problem: String::from_utf8_lossy(&output.stderr).trim().to_string(),
-        })
-    }
+    super::programs::run("systemctl", args)
 }

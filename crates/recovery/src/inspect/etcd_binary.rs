@@ -25,7 +25,7 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 const BINARY_PATH_IN_IMAGE: &str = "usr/local/bin/etcd";
 
 /// Returns the binary, after copying it to `destination` if it is not installed on the node.
-pub(crate) fn locate_or_extract(node: &LocalNode, destination: &Path) -> Result<PathBuf> {
+pub fn locate_or_extract(node: &LocalNode, destination: &Path) -> Result<PathBuf> {
     let saved = node.journal.as_ref();
     let saved = saved.map(|journal| node.dirs(&journal.work_dir_name()).saved_etcd_binary());
     let mut copies = [destination.to_path_buf()].into_iter().chain(saved);
@@ -118,6 +118,11 @@ pub(crate) fn version(node: &LocalNode) -> Option<EtcdVersion> {
         Ok(Some(program)) => program,
         _ => running_binary(node).ok()??,
     };
+    binary_version(&program)
+}
+
+/// Asks an etcd binary for its version.
+pub fn binary_version(program: &Path) -> Option<EtcdVersion> {
     let mut child = Command::new(program)
         .arg("--version")
         .stdin(Stdio::null())

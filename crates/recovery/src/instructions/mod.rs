@@ -4,6 +4,7 @@
 pub mod cluster_restore;
 pub mod kops;
 pub mod kubeadm;
+pub(crate) mod new_machine;
 pub mod openshift;
 pub mod rancher;
 pub mod runbook_scenarios;

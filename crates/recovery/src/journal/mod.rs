@@ -7,9 +7,11 @@
 //! Usually one member is restored and the others sync from it. That is too slow for a database of
 //! many GiB, so several members can also be restored together from the same backup.
 
+pub mod new_machine;
 pub mod rollback_action;
 
 use jiff::Timestamp;
+use new_machine::NewMachineRecord;
 use platform::control_plane::{ComponentLauncher, ControlPlaneComponent, InstalledComponent};
 use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
 use serde::{Deserialize, Serialize};
@@ -215,6 +217,9 @@ pub struct Journal {
     /// The client URL of the member through which this one joins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
+    /// Set from the start of a restore onto a new machine until some restore finishes there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_machine: Option<NewMachineRecord>,
 }
 
 /// A point in time after the backup.
@@ -310,6 +315,7 @@ impl Journal {
             earlier_waits: false,
             waiting: fence.and_then(|fence| fence.waiting.clone()),
             endpoint: None,
+            new_machine: fence.and_then(|fence| fence.new_machine.clone()),
         }
     }
 
@@ -379,6 +385,18 @@ impl Journal {
                 })
             })
         })
+    }
+
+    /// Returns the new machine, if this operation restores data onto it.
+    pub(crate) fn restored_machine(&self) -> Option<&NewMachineRecord> {
+        self.new_machine
+            .as_ref()
+            .filter(|_| self.operation.is_restore())
+    }
+
+    /// Returns whether the machine was blank before this operation.
+    pub(crate) fn began_on_blank_machine(&self) -> bool {
+        self.restored_machine().is_some() && !self.was_stood_down
     }
 
     pub fn following_step(&self) -> OperationStep {

@@ -56,7 +56,7 @@ impl RollbackAction {
                     Self::Abandon
                 } else if journal.was_stood_down {
                     Self::Fence
-                } else if journal.next == OperationStep::Build {
+                } else if journal.next == OperationStep::Build || journal.began_on_blank_machine() {
                     Self::Discard
                 } else if node.has_old_member {
                     Self::RestartOldMember

@@ -31,6 +31,7 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
     let mut journal = match &served {
         // A rollback returns to the paused restore or join.
         Some(served) => Journal {
+            new_machine: served.new_machine.clone(),
             from_earlier: Some(served.work_dir_name()),
             earlier_waits: true,
             waiting: Some(served.work_dir_name()),

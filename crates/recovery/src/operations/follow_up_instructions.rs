@@ -1,8 +1,10 @@
 //! Tells the user what to do next after an operation on this node.
 
+use crate::instructions::new_machine::{RestoredControlPlane, next_steps};
 use crate::instructions::{cluster_restore, kubeadm};
 use crate::journal::{Journal, RecoveryOperation};
 use crate::local_node::LocalNode;
+use crate::new_machine::install::OTHER_MANIFESTS_DIR;
 use platform::Platform;
 use text::manual_steps::format_numbered;
 
@@ -13,6 +15,24 @@ pub(super) fn pause_text(node: &LocalNode, journal: &Journal) -> String {
          still stopped.\n",
         node.name()
     );
+    if let Some(machine) = journal.restored_machine()
+        && let (Some(old), Some(server)) = (&machine.kubernetes, &node.control_plane.api_server)
+    {
+        let created = machine.created.iter();
+        let steps = next_steps(&RestoredControlPlane {
+            server: &server.url,
+            endpoint: old.endpoint.as_deref(),
+            accepts_joins: old.accepts_joins,
+            other_manifests: created
+                .filter(|path| path.starts_with(&format!("{OTHER_MANIFESTS_DIR}/")))
+                .collect(),
+        });
+        return format!(
+            "{text}However, a node that connects starts its restored pods immediately, including any \
+             controllers among them.\n\n{}\n",
+            format_numbered(&steps).join("\n")
+        );
+    }
     if journal.operation != RecoveryOperation::Join {
         text += "However, kubelets and any controllers that run as pods will start acting on \
              the restored data immediately.\n\nNodes that joined after the backup was taken \
@@ -43,6 +63,13 @@ fn lines(commands: &[String]) -> String {
 
 /// Returns the instructions for recovering the other nodes of the previous cluster.
 pub(super) fn other_nodes_text(node: &LocalNode, journal: &Journal) -> String {
+    if let Some(machine) = journal.restored_machine() {
+        return format!(
+            "Point all clients at {} and restart them. To add members, use `etcdctl member add`. Never \
+             start the old machines again.\n",
+            machine.address
+        );
+    }
     let mut text = String::new();
     if journal.together.is_some() {
         text += "On each of the other nodes listed in --members, wait for the API server to \

@@ -7,9 +7,11 @@ use crate::error::{Result, bail, problem};
 use crate::inspect::node_and_peers::{NodeSurvey, survey};
 use crate::journal::{Journal, OperationStep, RecoveryOperation};
 use crate::local_node::LocalNode;
+use crate::new_machine::old_cluster_probe::check_is_gone;
 use crate::operations::follow_up_instructions::{other_nodes_text, pause_text};
 use crate::preflight::checks::{check_certificates, check_node};
 use etcd_client::{MemberClient, MemberListEntry, parse_url_host};
+use host::host_root::HostRoot;
 use jiff::Timestamp;
 use platform::control_plane::ControlPlaneComponent;
 use repository::logbook::LogbookEvent;
@@ -17,7 +19,7 @@ use repository::logbook::event::{RestoreEvent, truncate_problem};
 use repository::logbook::file::record_event;
 use restore::{random_restore_id, read_volume_attachments};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
 /// Joins this node, as an empty member, to a cluster that has quorum.
@@ -269,7 +271,12 @@ pub(super) async fn run_operation(
         // A volume that is shown as attached to a lost node cannot be attached to another one.
         let mut attachments = read_volume_attachments(&data);
         attachments.retain(|attachment| {
-            !attachment.node_is_known || journal.without.contains(&attachment.node)
+            let replaced = journal
+                .restored_machine()
+                .and_then(|machine| machine.kubernetes.as_ref());
+            replaced.is_some_and(|old| old.nodes.contains_key(&attachment.node))
+                || !attachment.node_is_known
+                || journal.without.contains(&attachment.node)
         });
         if !attachments.is_empty() {
             console.show(ConsoleMessage::Attachments(&attachments));
@@ -322,6 +329,23 @@ pub fn continue_operation(mut node: LocalNode, console: &dyn Console) -> Result<
             "the API server has not been started yet; run `etcd-lifeboat cluster-restore --resume`"
         );
     }
+    if journal.next == OperationStep::StartApiServer && journal.restored_machine().is_some() {
+        bail!(
+            "the old Nodes have not been replaced yet; run `etcd-lifeboat cluster-restore --resume`"
+        );
+    }
+    // A partition may have healed during the pause. An old node may also have rejoined, so ask.
+    if let Some(machine) = journal.restored_machine()
+        && let Err(alive) = check_is_gone(machine, &HostRoot(Path::new("/")), true)
+    {
+        console.confirm(
+            node.name(),
+            &format!(
+                "warning: {alive}.\nContinue only if these addresses now belong to the restored \
+             cluster. Otherwise, stop this machine with --stand-down."
+            ),
+        )?;
+    }
     finish(&mut OperationRunner::new(&node, journal, console))
 }
 
@@ -342,7 +366,17 @@ fn finish(runner: &mut OperationRunner<'_>) -> Result<()> {
     let archived = runner.node.journal_file.finish(&runner.journal)?;
     log_operation(runner.node, &runner.journal, false, runner.console);
     let aside = runner.dirs();
-    let mut text = if needs_user_inspection(&runner.journal) {
+    let mut text = if runner.journal.began_on_blank_machine() {
+        if needs_user_inspection(&runner.journal) {
+            "Done: all control-plane components on this node have been started.\n".into()
+        } else {
+            format!(
+                "Done: etcd on {} is serving requests.\n{}",
+                runner.node.name(),
+                other_nodes_text(runner.node, &runner.journal)
+            )
+        }
+    } else if needs_user_inspection(&runner.journal) {
         String::from(
             "Done: all control-plane components on this node have been started. If you have not \
              already done so, restart the kubelet to clear its cached state: systemctl restart \

@@ -361,13 +361,10 @@ fn external_api_server_warning(node: &LocalNode) -> &'static str {
     }
 }
 
-fn plan_rows(
+pub(super) fn backup_rows(
     node: &LocalNode,
-    survey: &NodeSurvey,
     plan: &RestorePlan,
     journal: &Journal,
-    warnings: &[String],
-    dry_run: bool,
 ) -> Vec<[String; 2]> {
     let source = plan.source();
     let (backup, completed) = match (&source.record, source.path.parent()) {
@@ -380,7 +377,7 @@ fn plan_rows(
         ),
         _ => (source.path.as_path(), "unknown (no backup metadata)".into()),
     };
-    let mut rows = vec![
+    vec![
         ["node".to_string(), node.name().to_string()],
         ["backup".into(), backup.display().to_string()],
         ["completed at".into(), completed],
@@ -398,7 +395,18 @@ fn plan_rows(
                 size(plan.free_bytes)
             ),
         ],
-    ];
+    ]
+}
+
+fn plan_rows(
+    node: &LocalNode,
+    survey: &NodeSurvey,
+    plan: &RestorePlan,
+    journal: &Journal,
+    warnings: &[String],
+    dry_run: bool,
+) -> Vec<[String; 2]> {
+    let mut rows = backup_rows(node, plan, journal);
     rows.extend(peer_rows(survey, journal));
     if let Some(together) = &journal.together
         && !dry_run
@@ -419,7 +427,7 @@ fn plan_rows(
     rows
 }
 
-fn warning_row(text: &str) -> [String; 2] {
+pub(super) fn warning_row(text: &str) -> [String; 2] {
     ["warning".into(), one_line(text)]
 }
 

@@ -11,6 +11,7 @@ use crate::journal::rollback_action::RollbackAction;
 use crate::journal::{Journal, OperationStep, RecoveryOperation, StoppedComponent};
 use crate::local_node::LocalNode;
 use crate::operations::join_and_resume::{begin_journal, log_operation, run_operation};
+use crate::operations::restore_new_machine::uninstall;
 use crate::preflight::checks::{check_certificates, check_node, check_space_for_replay};
 use etcd_client::MemberClient;
 use jiff::Timestamp;
@@ -40,6 +41,9 @@ pub async fn roll_back(
         RollbackAction::Discard => {
             node.lock()?;
             move_back(&node, &journal)?;
+            if journal.began_on_blank_machine() {
+                return uninstall(&node.journal_file, &journal, console);
+            }
             node.journal_file.finish(&journal)?;
             console
                 .print("Rolled back. Nothing had been stopped yet, so this node is unchanged.\n");

@@ -7,12 +7,15 @@ use crate::inspect::node_and_peers::{best_backup, survey_with};
 use crate::inspect::{component_logs, etcd_binary, recovery_options};
 use crate::journal::{Journal, OperationStep, RecoveryOperation, StoppedComponent};
 use crate::local_node::LocalNode;
+use crate::new_machine::old_cluster_probe::check_is_gone;
+use crate::operations::new_machine_steps;
 use crate::operations::new_member_plan::plan_new_member;
 use crate::preflight::checks::{check_other_members, without_reassurance};
 use crate::preflight::restore_diff::RestoreImpact;
 use etcd_client::MemberClient;
 use etcd_file::membership::StoredMember;
 use host::api_server_health;
+use host::host_root::HostRoot;
 use jiff::Timestamp;
 use platform::control_plane::{ComponentLauncher, ControlPlaneComponent, InstalledComponent};
 use restore::{
@@ -81,6 +84,11 @@ impl<'n> OperationRunner<'n> {
     async fn run_next_step(&mut self) -> Result<()> {
         match self.journal.next {
             OperationStep::Build => self.build(),
+            // Nothing is running yet, so the components only have to be kept from starting.
+            OperationStep::Stop if self.journal.began_on_blank_machine() => {
+                let mut all = self.journal.stopped.iter();
+                Ok(all.try_for_each(|part| self.node.manager.stop(&part.started_by))?)
+            }
             OperationStep::Stop => {
                 self.recheck_peers().await?;
                 self.stop().await
@@ -107,7 +115,11 @@ impl<'n> OperationRunner<'n> {
             OperationStep::AddMember => self.add_member().await,
             OperationStep::StartEtcd => self.start_etcd().await,
             OperationStep::Promote => self.promote().await,
-            OperationStep::StartApiServer => self.start_api_server().await,
+            OperationStep::StartApiServer => {
+                new_machine_steps::forget_old_api_servers(self.node, &self.journal).await?;
+                self.start_api_server().await?;
+                new_machine_steps::update_objects(self.node, &self.journal, self.console).await
+            }
             OperationStep::Continue => self.start_controllers(),
             OperationStep::Done => Ok(()),
         }
@@ -118,9 +130,16 @@ impl<'n> OperationRunner<'n> {
         if !self.journal.operation.is_restore() {
             return Ok(());
         }
-        let members = self.members_of_old_cluster();
-        let survey = survey_with(self.node, &members).await;
-        check_other_members(&survey, &self.journal).map_err(|error| {
+        let mut checked = self.journal.new_machine.as_ref().map_or(Ok(()), |machine| {
+            let may_run =
+                self.journal.next == OperationStep::StartEtcd && self.node.etcd_can_start();
+            check_is_gone(machine, &HostRoot(Path::new("/")), may_run).map(drop)
+        });
+        if checked.is_ok() && !self.journal.began_on_blank_machine() {
+            let survey = survey_with(self.node, &self.members_of_old_cluster()).await;
+            checked = check_other_members(&survey, &self.journal);
+        }
+        checked.map_err(|error| {
             problem!(
                 "cannot continue the restore: {}\nTo abandon the restore, run \
                  `etcd-lifeboat cluster-restore --rollback`",
@@ -406,6 +425,7 @@ impl<'n> OperationRunner<'n> {
         }
         self.console.report("starting etcd");
         self.start(ControlPlaneComponent::Etcd)?;
+        new_machine_steps::start_supervisors(&self.journal)?;
         let member = self.node.local_connection();
         let started = Instant::now();
         let mut is_reported = false;

@@ -36,14 +36,19 @@ pub(crate) fn without_reassurance(error: &RecoveryError) -> String {
         .replace("; no changes were made", "")
 }
 
-/// Runs the checks that are common to all operations.
-pub(crate) fn check_node(node: &LocalNode) -> Result<()> {
+pub(crate) fn check_root() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!(
             "cluster-restore must be run as root because it stops and starts this node's \
          control plane"
         );
     }
+    Ok(())
+}
+
+/// Runs the checks that are common to all operations.
+pub(crate) fn check_node(node: &LocalNode) -> Result<()> {
+    check_root()?;
     let etcd = node.etcd_component()?;
     if let ComponentLauncher::Unit(unit) = &etcd.started_by {
         for dir in [Some(node.data_dir()), node.wal_dir().and_then(Path::parent)] {
@@ -332,7 +337,7 @@ fn db_bytes(data_dir: &Path) -> u64 {
 }
 
 /// Checks that a database of this size fits the quota. Returns a warning if it is nearly full.
-fn check_quota(node: &LocalNode, db_bytes: u64) -> Result<Option<String>> {
+pub(crate) fn check_quota(node: &LocalNode, db_bytes: u64) -> Result<Option<String>> {
     let quota = node.control_plane.member.quota_backend_bytes.as_deref();
     match check_quota_fit(db_bytes, quota) {
         QuotaFit::Fits => Ok(None),

@@ -4,6 +4,8 @@ use super::event::{
     BackupFailureEvent, BackupSuccessEvent, DAY_KIND, LogbookEvent, Timestamped, UploadEvent,
     UploadFailureEvent, encode_line,
 };
+use crate::directory::parse_backup_time;
+use crate::logbook::cadence::{Cadence, MAX_INTERVALS};
 use crate::logbook::resource_sizes::{MAX_NAMED_RESOURCES, ResourceSizes};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -32,6 +34,11 @@ pub struct DailySummary {
     pub failures: DailyFailureTotals,
     #[serde(skip_serializing_if = "is_default")]
     pub copies: DailyUploadTotals,
+    /// These are not part of the totals, because earlier versions preserve only top-level fields.
+    #[serde(skip_serializing_if = "is_default")]
+    pub backup_cadence: Cadence,
+    #[serde(skip_serializing_if = "is_default")]
+    pub upload_cadence: Cadence,
     /// The day's last measurement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizes: Option<Timestamped<ResourceSizes>>,
@@ -117,6 +124,11 @@ impl DailySummary {
     fn count(&mut self, at: Timestamp, event: LogbookEvent) -> bool {
         match event {
             LogbookEvent::Backup(what) => {
+                let taken = at
+                    .as_second()
+                    .saturating_sub_unsigned(what.took_ms.div_ceil(1000));
+                self.backup_cadence
+                    .append(Cadence::success(at.as_second(), taken), MAX_INTERVALS);
                 let backups = &mut self.backups;
                 add(&mut backups.count, 1);
                 add(&mut backups.took_ms, what.took_ms);
@@ -125,22 +137,32 @@ impl DailySummary {
                 keep_last(&mut backups.last, Some(Timestamped { at, what }));
             }
             LogbookEvent::Failure(what) => {
+                self.backup_cadence
+                    .append(Cadence::failure(&what.reason), MAX_INTERVALS);
                 add(&mut self.failures.count, 1);
                 self.failures.add_reason(what.reason.clone(), 1);
                 keep_last(&mut self.failures.last, Some(Timestamped { at, what }));
             }
             LogbookEvent::Copy(what) => {
+                let taken = parse_backup_time(&what.backup).unwrap_or(at).as_second();
+                self.upload_cadence
+                    .append(Cadence::success(at.as_second(), taken), MAX_INTERVALS);
                 add(&mut self.copies.count, 1);
                 add(&mut self.copies.sent_bytes, what.sent_bytes);
                 keep_last(&mut self.copies.last, Some(Timestamped { at, what }));
             }
             LogbookEvent::CopyFailure(what) => {
+                self.upload_cadence
+                    .append(Cadence::failure(&what.problem), MAX_INTERVALS);
                 let copies = &mut self.copies;
                 add(&mut copies.failures, 1);
                 keep_last(&mut copies.last_failure, Some(Timestamped { at, what }));
             }
             LogbookEvent::Sizes(what) => keep_last(&mut self.sizes, Some(Timestamped { at, what })),
-            LogbookEvent::Life(_) | LogbookEvent::Restore(_) | LogbookEvent::Version(_) => {
+            LogbookEvent::Drill(_)
+            | LogbookEvent::Life(_)
+            | LogbookEvent::Restore(_)
+            | LogbookEvent::Version(_) => {
                 return false;
             }
         }
@@ -173,6 +195,10 @@ impl DailySummary {
         keep_last(&mut self.copies.last, copies.last);
         add(&mut self.copies.failures, copies.failures);
         keep_last(&mut self.copies.last_failure, copies.last_failure);
+        self.backup_cadence
+            .append(other.backup_cadence, MAX_INTERVALS);
+        self.upload_cadence
+            .append(other.upload_cadence, MAX_INTERVALS);
         keep_last(&mut self.sizes, other.sizes);
         for event in other.events {
             self.add_event(event);
@@ -226,6 +252,8 @@ impl DailySummary {
         self.failures.reasons.clear();
         self.copies.last = None;
         self.copies.last_failure = None;
+        self.backup_cadence = Cadence::default();
+        self.upload_cadence = Cadence::default();
         self.other.clear();
     }
 }

@@ -1,5 +1,6 @@
 //! Defines the logbook's events. New fields are optional, and readers ignore unknown ones.
 
+use crate::logbook::drill_event::DrillEvent;
 use crate::logbook::resource_sizes::ResourceSizes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,7 @@ pub enum LogbookEvent {
     Life(NewIncarnationEvent),
     /// Data was restored on this node, or a restore was undone.
     Restore(RestoreEvent),
+    Drill(DrillEvent),
     Version(VersionChangeEvent),
 }
 

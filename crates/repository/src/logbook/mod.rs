@@ -3,7 +3,10 @@
 //!
 //! Each event is one line. Each finished day is folded into a single line, which bounds the size.
 
+pub mod audit;
+pub mod cadence;
 pub mod daily_summary;
+pub mod drill_event;
 pub mod event;
 pub mod file;
 pub mod format;

@@ -11,7 +11,7 @@ use crate::state::inventory::has_passed;
 use crate::supervisor;
 use cluster_api::annotations::tiered_retention::{KEEP_DAILY, KEEP_HOURLY, parse_tiered_retention};
 use cluster_api::annotations::{
-    excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
+    are_drills_off, excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
 };
 use cluster_api::resources::{BackupSpec, REQUESTED_AT};
 use cluster_api::validation::{InvalidBackupSpec, validate};
@@ -369,6 +369,15 @@ impl BackupWatcher {
             Err(problem) => self.warn_once(&format!(
                 "{problem}; keeping the current change log exclusions"
             )),
+        }
+        match are_drills_off(&backup.annotations) {
+            Ok(off) if off == self.state.drills().off_by_annotation => {}
+            Ok(off) => self
+                .state
+                .update_drills(|drills| drills.off_by_annotation = off),
+            Err(problem) => {
+                self.warn_once(&format!("{problem}; keeping the current drill setting"))
+            }
         }
         match parse_defrag_window(&backup.annotations) {
             Ok(window) => self.state.defragment.set_window(window),

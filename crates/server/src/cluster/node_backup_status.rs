@@ -5,9 +5,10 @@ use crate::backup_plan::BackupPlan;
 use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
 use crate::state::{AdditionalEtcdState, RunStats, ServerState, ServerStatus};
 use cluster_api::conditions::StatusReason::{
-    BackupFailed, BackupRecovered, BackupRemovedForSpace, OffsiteCopyFailed, OffsiteCopyLost,
-    OffsiteCopyRecovered,
+    BackupFailed, BackupRecovered, BackupRemovedForSpace, DrillFailed, DrillRecovered,
+    OffsiteCopyFailed, OffsiteCopyLost, OffsiteCopyRecovered,
 };
+use cluster_api::drill_status::{CompletedDrill, DrillStatus};
 use cluster_api::resources::{
     Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, MAX_NODE_BACKUP_ENTRIES,
     MAX_OTHER_ETCD_ENTRIES, NodeBackup, NodeBackupEntry, NodeBackupStatus, NodeMember, OffsiteCopy,
@@ -147,6 +148,7 @@ impl NodeBackupWriter {
         let loss_reasons = (OffsiteCopyLost, OffsiteCopyRecovered);
         for (event, (failed, recovered)) in [
             (backup_event(before, &status), backup_reasons),
+            (drill_event(before, &status), (DrillFailed, DrillRecovered)),
             (upload_event(before, &status), upload_reasons),
             (offsite_loss_event(before, &status), loss_reasons),
         ] {
@@ -248,6 +250,43 @@ fn offsite_loss_event(
     Some(StatusEvent::Failed(lost(after)?)).filter(|_| is_new)
 }
 
+/// Returns the event to publish when drills start failing or recover.
+fn drill_event(before: Option<&NodeBackupStatus>, after: &NodeBackupStatus) -> Option<StatusEvent> {
+    let last = |status: &NodeBackupStatus| status.drill.clone()?.last;
+    let (had_passed, drill) = (
+        before.and_then(last).is_none_or(|drill| drill.passed),
+        last(after)?,
+    );
+    let note = format!("drill of backup {}: {}", drill.backup, drill.message);
+    match (had_passed, drill.passed) {
+        (true, false) => Some(StatusEvent::Failed(note)),
+        (false, true) => Some(StatusEvent::Recovered(note)),
+        _ => None,
+    }
+}
+
+fn drill_status(view: &ServerStatus) -> Option<DrillStatus> {
+    let drills = &view.drills;
+    let last = drills.last.completed.as_ref().map(|last| CompletedDrill {
+        finished_at: format_timestamp(last.at),
+        backup: truncate_message(last.what.backup.clone()),
+        passed: !drills.last.has_failed(),
+        etcd_started: last.what.etcd_started,
+        message: truncate_message(last.what.to_string()),
+    });
+    let skipped = drills
+        .last
+        .skipped
+        .as_ref()
+        .and_then(|skip| skip.what.problem.clone());
+    let status = DrillStatus {
+        last,
+        skipped: skipped.map(truncate_message),
+        job_requested_at: drills.job_requested_at.map(format_timestamp),
+    };
+    (drills.is_enabled() && status != DrillStatus::default()).then_some(status)
+}
+
 fn build_status(view: &ServerStatus) -> NodeBackupStatus {
     let kept: u64 = view.inventory.lineages.values().sum();
     let settings = view.plan.settings();
@@ -271,6 +310,7 @@ fn build_status(view: &ServerStatus) -> NodeBackupStatus {
         // Another process reports the volume's status.
         volume: None,
         offsite: offsite_status(view),
+        drill: drill_status(view),
         next_upgrade: next_upgrade(view),
         former_clusters: previous_cluster_statuses(view),
         other_etcds: view

@@ -4,6 +4,7 @@
 //! snapshot.
 
 mod defrag;
+pub(crate) mod drill;
 pub(crate) mod inventory;
 pub(crate) mod upgrade_readiness;
 #[cfg_attr(not(feature = "offsite"), allow(dead_code))]
@@ -18,6 +19,7 @@ use self::uploads::OffsiteState;
 use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
 use crate::http::listener::Endpoints;
 use crate::http::openmetrics;
+use crate::state::drill::DrillState;
 use crate::supervisor::locked;
 use backup::BackupRunEvent;
 use jiff::Timestamp;
@@ -114,6 +116,7 @@ pub(crate) struct ServerStatus {
     pub(crate) offsite: Option<(OffsiteState, Option<Timestamp>)>,
     pub(crate) change_log_problem: Option<String>,
     pub(crate) defragmentation: LastDefragmentation,
+    pub(crate) drills: DrillState,
     pub(crate) next_upgrade: Option<UpgradeReadiness>,
 }
 
@@ -142,6 +145,7 @@ pub(crate) struct ServerState {
     pub(crate) source: watch::Sender<Option<policy::metadata::SnapshotSource>>,
     /// `None` until the first upgrade check succeeds.
     next_upgrade: Mutex<Option<UpgradeReadiness>>,
+    drills: Mutex<DrillState>,
     changed: Notify,
     /// Whether a scan of the repository has been attempted.
     scanned: watch::Sender<bool>,
@@ -233,6 +237,15 @@ impl ServerState {
     /// Records the outcome of a backup run for an additional etcd instance.
     pub(crate) fn record_additional_run(&self, name: &str, problem: Option<String>) {
         locked(&self.other_runs).insert(name.into(), problem);
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn drills(&self) -> DrillState {
+        locked(&self.drills).clone()
+    }
+
+    pub(crate) fn update_drills(&self, change: impl FnOnce(&mut DrillState)) {
+        change(&mut locked(&self.drills));
         self.changed.notify_one();
     }
 
@@ -446,6 +459,7 @@ impl ServerState {
             }),
             change_log_problem: locked(&self.change_log_problem).clone(),
             defragmentation: self.defragment.last(),
+            drills: self.drills(),
             next_upgrade: locked(&self.next_upgrade).clone(),
             used_bytes: locked(&self.used).as_ref().map(|used| used.bytes),
             standby: self.standby.load(Ordering::Relaxed),

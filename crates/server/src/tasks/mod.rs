@@ -2,5 +2,6 @@
 
 pub(crate) mod change_log;
 pub(crate) mod defrag;
+pub(crate) mod drill;
 pub(crate) mod scrub;
 pub(crate) mod upgrade_readiness;

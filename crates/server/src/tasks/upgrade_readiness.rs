@@ -2,12 +2,12 @@
 
 use crate::state::ServerState;
 use crate::state::upgrade_readiness::UpgradeReadiness;
+use crate::supervisor::run_at_low_priority;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use text::display::with_causes;
-use tokio::sync::oneshot;
 use upgrade_check::UpgradeReport;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -84,22 +84,13 @@ impl LastCheck {
 
 /// Runs the check on a low-priority thread, because it reads the entire backup.
 async fn run_check(check: UpgradeCheckFn, path: PathBuf) -> Option<UpgradeReadiness> {
-    const LOWEST_PRIORITY: i32 = 19;
-    let (sender, readiness) = oneshot::channel();
-    let task = move || {
-        // On Linux, this affects only the calling thread.
-        let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
-        let _ = sender.send(check(&path));
-    };
-    std::thread::Builder::new().spawn(task).ok()?;
-    match readiness.await {
-        Ok(Ok(report)) => Some(UpgradeReadiness::new(&report)),
-        Ok(Err(error)) => {
+    match run_at_low_priority(move || check(&path)).await? {
+        Ok(report) => Some(UpgradeReadiness::new(&report)),
+        Err(error) => {
             // Not every etcd cluster stores Kubernetes nodes.
             tracing::debug!("cannot run the upgrade check: {}", with_causes(&*error));
             None
         }
-        Err(_) => None,
     }
 }
 

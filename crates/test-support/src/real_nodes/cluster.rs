@@ -142,11 +142,7 @@ impl KubeadmCluster {
             "--upload-certs",
             &format!("--certificate-key={}", kubeadm::CERTIFICATE_KEY),
         ])?;
-        self.add_node()?;
-        if let Some(node) = self.nodes.last_mut() {
-            node.wait_until_ready()?;
-            join(node)?;
-        }
+        join(self.add_blank_node()?)?;
         self.wait_until_ready()?;
         self.nodes.last().ok_or_else(|| "no node".into())
     }
@@ -158,6 +154,24 @@ impl KubeadmCluster {
             node.load_image(file, name)?;
         }
         Ok(())
+    }
+
+    /// Adds a machine that has a container runtime, kubeadm and a kubelet, but is in no cluster.
+    pub fn add_blank_node(&mut self) -> Result<&RealNode, String> {
+        self.add_node()?;
+        let node = self.nodes.last_mut().ok_or("no node")?;
+        node.wait_until_ready()?;
+        Ok(node)
+    }
+
+    /// Returns the configuration for `kubeadm init`.
+    #[must_use]
+    pub fn init_config(&self, node: &RealNode) -> String {
+        kubeadm::init(
+            node,
+            &self.options.kit.kubernetes,
+            &self.options.kit.etcd_tag,
+        )
     }
 
     fn add_node(&mut self) -> Result<(), String> {
@@ -177,10 +191,9 @@ impl KubeadmCluster {
 
     fn init(&self, on_step: &dyn Fn(&str)) -> Result<(), String> {
         let Some((first, others)) = self.nodes.split_first() else {
-            return Err("a cluster without nodes".into());
+            return Ok(());
         };
-        let kit = &self.options.kit;
-        let config = kubeadm::init(first, &kit.kubernetes, &kit.etcd_tag);
+        let config = self.init_config(first);
         first.write("root/kubeadm.yaml", config.as_bytes())?;
         let init = ["kubeadm", "init", "--config", "/root/kubeadm.yaml"];
         // No CoreDNS image is built, and nothing here needs DNS.

@@ -7,6 +7,8 @@
 {{- with .Values.registry }}{{ $image = printf "%s/%s" (trimSuffix "/" .) (last (splitList "/" $image)) }}{{ end }}
 {{- with .Values.digest }}{{ $image = printf "%s@%s" (first (splitList "@" $image)) . }}{{ end }}
 {{- $docs := regexReplaceAll "/+$" (default "docs" .Values.docsUrl) "" }}
+{{- $isDrill := `false` }}
+{{- with .Values.drillImage }}{{ $isDrill = replace `ETCD-OF-THE-CHART` . `object.kind == 'Job' && [dyn(object).spec].all(job, job.?parallelism.orValue(1) == 1 && job.?completions.orValue(1) == 1 && job.?backoffLimit.orValue(6) == 0) && [variables.pod].all(pod, size(pod) == 16 && pod.all(field, field in ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","initContainers","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","shareProcessNamespace","terminationGracePeriodSeconds","tolerations","volumes"]) && pod.activeDeadlineSeconds == 900 && true && pod.automountServiceAccountToken == false && size(pod.containers) == 1 && size(pod.containers[0]) == 10 && pod.containers[0].all(field, field in ["args","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts","workingDir"]) && pod.containers[0].args == ["drill-worker","etcd"] && true && pod.containers[0].imagePullPolicy == "IfNotPresent" && pod.containers[0].name == "worker" && size(pod.containers[0].resources) == 2 && pod.containers[0].resources.all(field, field in ["limits","requests"]) && pod.containers[0].resources.limits == {"cpu":"1","memory":"64Mi"} && pod.containers[0].resources.requests == {"cpu":"10m","memory":"32Mi"} && size(pod.containers[0].securityContext) == 3 && pod.containers[0].securityContext.all(field, field in ["allowPrivilegeEscalation","capabilities","readOnlyRootFilesystem"]) && pod.containers[0].securityContext.allowPrivilegeEscalation == false && size(pod.containers[0].securityContext.capabilities) == 1 && pod.containers[0].securityContext.capabilities.all(field, field in ["drop"]) && pod.containers[0].securityContext.capabilities.drop == ["ALL"] && pod.containers[0].securityContext.readOnlyRootFilesystem == true && pod.containers[0].terminationMessagePath == "/dev/termination-log" && pod.containers[0].terminationMessagePolicy == "FallbackToLogsOnError" && size(pod.containers[0].volumeMounts) == 1 && pod.containers[0].volumeMounts[0] == {"mountPath":"/drill","name":"scratch"} && pod.containers[0].workingDir == "/drill" && pod.dnsPolicy == "Default" && pod.enableServiceLinks == false && size(pod.initContainers) == 1 && size(pod.initContainers[0]) == 11 && pod.initContainers[0].all(field, field in ["command","image","imagePullPolicy","name","resources","restartPolicy","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts","workingDir"]) && pod.initContainers[0].command == ["etcd","--name=drill","--data-dir=data","--listen-client-urls=unix://localhost:2379","--advertise-client-urls=unix://localhost:2379","--listen-peer-urls=unix://localhost:2380","--initial-advertise-peer-urls=unix://localhost:2380","--enable-grpc-gateway=false","--quota-backend-bytes=-1","--logger=zap","--log-level=warn","--log-outputs=stderr,etcd.log"] && pod.initContainers[0].image == "ETCD-OF-THE-CHART" && pod.initContainers[0].imagePullPolicy == "IfNotPresent" && pod.initContainers[0].name == "etcd" && size(pod.initContainers[0].resources) == 2 && pod.initContainers[0].resources.all(field, field in ["limits","requests"]) && pod.initContainers[0].resources.limits == {"cpu":"1","memory":"2Gi"} && pod.initContainers[0].resources.requests == {"cpu":"10m","memory":"32Mi"} && pod.initContainers[0].restartPolicy == "Always" && size(pod.initContainers[0].securityContext) == 3 && pod.initContainers[0].securityContext.all(field, field in ["allowPrivilegeEscalation","capabilities","readOnlyRootFilesystem"]) && pod.initContainers[0].securityContext.allowPrivilegeEscalation == false && size(pod.initContainers[0].securityContext.capabilities) == 1 && pod.initContainers[0].securityContext.capabilities.all(field, field in ["drop"]) && pod.initContainers[0].securityContext.capabilities.drop == ["ALL"] && pod.initContainers[0].securityContext.readOnlyRootFilesystem == true && pod.initContainers[0].terminationMessagePath == "/dev/termination-log" && pod.initContainers[0].terminationMessagePolicy == "FallbackToLogsOnError" && size(pod.initContainers[0].volumeMounts) == 1 && pod.initContainers[0].volumeMounts[0] == {"mountPath":"/drill","name":"scratch"} && pod.initContainers[0].workingDir == "/drill" && pod.restartPolicy == "Never" && pod.schedulerName == "default-scheduler" && size(pod.securityContext) == 5 && pod.securityContext.all(field, field in ["runAsGroup","runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"]) && pod.securityContext.runAsGroup == 65534 && pod.securityContext.runAsNonRoot == true && pod.securityContext.runAsUser == 65534 && pod.securityContext.seLinuxOptions == {"type":"spc_t"} && pod.securityContext.seccompProfile == {"type":"RuntimeDefault"} && pod.serviceAccount == "etcd-lifeboat-agent" && pod.serviceAccountName == "etcd-lifeboat-agent" && pod.shareProcessNamespace == true && pod.terminationGracePeriodSeconds == 1 && size(pod.tolerations) == 1 && pod.tolerations[0] == {"operator":"Exists"} && size(pod.volumes) == 1 && size(pod.volumes[0]) == 2 && pod.volumes[0].all(field, field in ["hostPath","name"]) && pod.volumes[0].hostPath == {"path":"/var/lib/etcd-auto-backup/.drill/work","type":"Directory"} && pod.volumes[0].name == "scratch")` }}{{ end }}
 {{- if and .Values.crds (not (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "backups.lifeboat.etcd.io")) }}
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -501,6 +503,47 @@ spec:
                   until:
                     description: The time at which the latest changes were read, according to the node's clock.
                     format: date-time
+                    nullable: true
+                    type: string
+                type: object
+              drill:
+                description: |-
+                  The state of the node's restore drills. It is omitted before the first one, and if drills
+                  are turned off.
+                nullable: true
+                properties:
+                  jobRequestedAt:
+                    description: >-
+                      The time since which restored data has been waiting for the operator's Job to
+                      start etcd.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  last:
+                    description: >-
+                      The last drill that ran on this node. It is omitted until the node has had its
+                      turn.
+                    nullable: true
+                    properties:
+                      backup:
+                        description: The name of the backup that was restored.
+                        type: string
+                      etcdStarted:
+                        description: Whether etcd was started on the restored data.
+                        type: boolean
+                      finishedAt:
+                        description: The time when the drill finished, according to the node's clock.
+                        format: date-time
+                        type: string
+                      message:
+                        description: A human-readable summary of the result.
+                        type: string
+                      passed:
+                        description: Whether the drill finished without a failed step.
+                        type: boolean
+                    type: object
+                  skipped:
+                    description: The reason that a more recent drill was skipped. It is omitted if none was.
                     nullable: true
                     type: string
                 type: object
@@ -1992,56 +2035,64 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: variables.pod.containers.size() == 1
+  - expression: variables.isDrill || (variables.args != ["drill-worker","etcd"])
+    message: >-
+      an etcd-lifeboat pod for a drill requires --drill-image, and must not be
+      modified, not even by a webhook
+  - expression: variables.isDrill || (variables.pod.containers.size() == 1)
     message: an etcd-lifeboat pod must have exactly one container
   - expression: >-
-      variables.pod.all(field, field in
+      variables.isDrill || variables.pod.all(field, field in
       ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.container.all(field, field in
+      variables.isDrill || variables.container.all(field, field in
       ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
   - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
     message: >-
       an etcd-lifeboat pod must use an image from {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}; to use a
       different image, reapply the manifests with that image
-  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
+  - expression: "variables.isDrill || (variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind])"
     message: >-
       an etcd-lifeboat pod must run backup-server in a DaemonSet, volume-server in a
       StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
   - expression: >-
-      variables.args.filter(arg, !(arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+      variables.isDrill || (variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--drill-job","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1)
     message: >-
       an etcd-lifeboat pod must use only supported flags and must not reference
       environment variables in its arguments
   - expression: >-
-      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
-      has(variable.valueFrom.fieldRef) &&
-      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
+      variables.isDrill || (variables.container.?env.orValue([]).all(variable,
+      has(variable.valueFrom) && has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath)))
     message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP"
-  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+  - expression: >-
+      variables.isDrill || (variables.container.terminationMessagePath ==
+      '/dev/termination-log')
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
-      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
-      'RuntimeDefault'
+      variables.isDrill ||
+      (variables.pod.securityContext.?seccompProfile.?type.orValue('') == 'RuntimeDefault')
     message: an etcd-lifeboat pod must use the RuntimeDefault seccomp profile
   - expression: >-
-      variables.pod.securityContext.all(field, field in
+      variables.isDrill || variables.pod.securityContext.all(field, field in
       ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
-      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+      variables.isDrill ||
+      (variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field == 'type' && variables.pod.securityContext.seLinuxOptions.type
+      == 'spc_t'))
     message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
-      has(variables.container.securityContext) &&
+      variables.isDrill || (has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
       ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
       !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
-      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
-      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
+      context.?readOnlyRootFilesystem.orValue(false) &&
+      context.?capabilities.?drop.orValue([]) == ['ALL'] && context.capabilities.?add.orValue([]).all(name, name ==
+      'DAC_READ_SEARCH')))
     message: >-
       an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
       drop all capabilities (only DAC_READ_SEARCH may be added)
@@ -2051,51 +2102,48 @@ spec:
     message: >-
       an etcd-lifeboat pod must not have annotations that configure the container
       runtime
-  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+  - expression: "variables.isDrill || (variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent'))"
     message: >-
       an etcd-lifeboat pod must use the service account etcd-lifeboat-agent, or
       etcd-lifeboat-request in a CronJob
   - expression: >-
-      object.kind != 'DaemonSet' ||
-      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
-      terms.size() > 0 && terms.all(term,
-      term.?matchExpressions.orValue([]).exists(label, label.key in
-      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
-      label.operator == 'Exists')))
+      variables.isDrill || (object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms, terms.size() > 0 && terms.all(term, term.?matchExpressions.orValue([]).exists(label, label.key in ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] && label.operator == 'Exists'))))
     message: >-
       an etcd-lifeboat pod that runs backup-server must have a required node affinity
       for control-plane nodes
-  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+  - expression: variables.isDrill || (object.kind != 'CronJob' || variables.volumes.size() == 0)
     message: an etcd-lifeboat pod that runs request-backup must not have volumes
   - expression: >-
-      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
-      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+      variables.isDrill || (variables.volumes.all(volume, (has(volume.hostPath) &&
+      volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim))))
     message: >-
       an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
       in a Job, a PersistentVolumeClaim
   - expression: >-
-      object.kind != 'StatefulSet' || variables.volumes.all(volume,
-      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+      variables.isDrill || (object.kind != 'StatefulSet' ||
+      variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup'))
     message: >-
       an etcd-lifeboat pod that runs volume-server may mount only the backup
       directory and its own volume
   - expression: >-
-      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
-      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
-      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
-      ["accessModes","resources","storageClassName","volumeMode"]))
+      variables.isDrill ||
+      (dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == 'volume' &&
+      claim.metadata.?annotations.orValue({}).all(key, key == 'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"])))
     message: an etcd-lifeboat pod may claim only a new, empty volume from a StorageClass
   - expression: >-
-      variables.mounts.all(mount, mount.all(field, field in
-      ["mountPath","mountPropagation","name","readOnly"]))
+      variables.isDrill || (variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"])))
     message: >-
       an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
       fields
-  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+  - expression: "variables.isDrill || (variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups'))))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
-      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
-      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
+      variables.isDrill || (variables.mounts.all(mount,
+      mount.?readOnly.orValue(false) || mount.mountPath in ["/var/lib/etcd-auto-backup","/backups","/volume"]))
     message: >-
       an etcd-lifeboat pod must mount all volumes read-only, except the backup
       directory
@@ -2104,6 +2152,8 @@ spec:
     name: template
   - expression: variables.template.spec
     name: pod
+  - expression: {{ quote $isDrill }}
+    name: isDrill
   - expression: variables.pod.containers[0]
     name: container
   - expression: variables.container.?args.orValue([])
@@ -2172,6 +2222,9 @@ spec:
         - operator
         - --image={{ $image }}
         - --listen=0.0.0.0:8080
+{{- with .Values.drillImage }}
+        - --drill-image={{ . }}
+{{- end }}
 {{- range .Values.nodeDirectories }}
         - --node-directory={{ . }}
 {{- end }}
@@ -2269,6 +2322,21 @@ spec:
       app: etcd-lifeboat-operator
   policyTypes:
   - Ingress
+{{- end }}
+{{- if and .Values.drillImage }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: etcd-lifeboat-drill
+  namespace: {{ $namespace }}
+spec:
+  podSelector:
+    matchLabels:
+      app: etcd-lifeboat-drill
+  policyTypes:
+  - Ingress
+  - Egress
 {{- end }}
 {{- if and (has $target (list "kubernetes" "microshift")) .Values.monitoring }}
 ---
@@ -2784,6 +2852,17 @@ spec:
         etcd_lifeboat_disk_free_bytes < etcd_lifeboat_disk_reserve_bytes +
         (etcd_lifeboat_snapshot_size_bytes or etcd_lifeboat_disk_free_bytes * 0)
       for: 15m
+      labels:
+        severity: warning
+    - alert: EtcdLifeboatDrillFailed
+      annotations:
+        description: >-
+          A backup could not be restored, read or started. Run etcd-lifeboat logbook on
+          the node to see which step failed. This alert resolves when a drill passes on that
+          node.
+        runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatdrillfailed" | quote }}
+        summary: The etcd restore drill on {{ `{{` }} $labels.instance }} failed
+      expr: etcd_lifeboat_drill_failed == 1
       labels:
         severity: warning
     - alert: EtcdLifeboatClusterChanged
@@ -4064,56 +4143,64 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: variables.pod.containers.size() == 1
+  - expression: variables.isDrill || (variables.args != ["drill-worker","etcd"])
+    message: >-
+      an etcd-lifeboat pod for a drill requires --drill-image, and must not be
+      modified, not even by a webhook
+  - expression: variables.isDrill || (variables.pod.containers.size() == 1)
     message: an etcd-lifeboat pod must have exactly one container
   - expression: >-
-      variables.pod.all(field, field in
+      variables.isDrill || variables.pod.all(field, field in
       ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.container.all(field, field in
+      variables.isDrill || variables.container.all(field, field in
       ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
   - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
     message: >-
       an etcd-lifeboat pod must use an image from {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}; to use a
       different image, reapply the manifests with that image
-  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
+  - expression: "variables.isDrill || (variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind])"
     message: >-
       an etcd-lifeboat pod must run backup-server in a DaemonSet, volume-server in a
       StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
   - expression: >-
-      variables.args.filter(arg, !(arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+      variables.isDrill || (variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--drill-job","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1)
     message: >-
       an etcd-lifeboat pod must use only supported flags and must not reference
       environment variables in its arguments
   - expression: >-
-      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
-      has(variable.valueFrom.fieldRef) &&
-      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
+      variables.isDrill || (variables.container.?env.orValue([]).all(variable,
+      has(variable.valueFrom) && has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath)))
     message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP"
-  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+  - expression: >-
+      variables.isDrill || (variables.container.terminationMessagePath ==
+      '/dev/termination-log')
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
-      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
-      'RuntimeDefault'
+      variables.isDrill ||
+      (variables.pod.securityContext.?seccompProfile.?type.orValue('') == 'RuntimeDefault')
     message: an etcd-lifeboat pod must use the RuntimeDefault seccomp profile
   - expression: >-
-      variables.pod.securityContext.all(field, field in
+      variables.isDrill || variables.pod.securityContext.all(field, field in
       ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
-      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+      variables.isDrill ||
+      (variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field == 'type' && variables.pod.securityContext.seLinuxOptions.type
+      == 'spc_t'))
     message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
-      has(variables.container.securityContext) &&
+      variables.isDrill || (has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
       ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
       !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
-      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
-      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
+      context.?readOnlyRootFilesystem.orValue(false) &&
+      context.?capabilities.?drop.orValue([]) == ['ALL'] && context.capabilities.?add.orValue([]).all(name, name ==
+      'DAC_READ_SEARCH')))
     message: >-
       an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
       drop all capabilities (only DAC_READ_SEARCH may be added)
@@ -4123,51 +4210,48 @@ spec:
     message: >-
       an etcd-lifeboat pod must not have annotations that configure the container
       runtime
-  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+  - expression: "variables.isDrill || (variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent'))"
     message: >-
       an etcd-lifeboat pod must use the service account etcd-lifeboat-agent, or
       etcd-lifeboat-request in a CronJob
   - expression: >-
-      object.kind != 'DaemonSet' ||
-      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
-      terms.size() > 0 && terms.all(term,
-      term.?matchExpressions.orValue([]).exists(label, label.key in
-      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
-      label.operator == 'Exists')))
+      variables.isDrill || (object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms, terms.size() > 0 && terms.all(term, term.?matchExpressions.orValue([]).exists(label, label.key in ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] && label.operator == 'Exists'))))
     message: >-
       an etcd-lifeboat pod that runs backup-server must have a required node affinity
       for control-plane nodes
-  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+  - expression: variables.isDrill || (object.kind != 'CronJob' || variables.volumes.size() == 0)
     message: an etcd-lifeboat pod that runs request-backup must not have volumes
   - expression: >-
-      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
-      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+      variables.isDrill || (variables.volumes.all(volume, (has(volume.hostPath) &&
+      volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim))))
     message: >-
       an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
       in a Job, a PersistentVolumeClaim
   - expression: >-
-      object.kind != 'StatefulSet' || variables.volumes.all(volume,
-      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+      variables.isDrill || (object.kind != 'StatefulSet' ||
+      variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup'))
     message: >-
       an etcd-lifeboat pod that runs volume-server may mount only the backup
       directory and its own volume
   - expression: >-
-      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
-      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
-      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
-      ["accessModes","resources","storageClassName","volumeMode"]))
+      variables.isDrill ||
+      (dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == 'volume' &&
+      claim.metadata.?annotations.orValue({}).all(key, key == 'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"])))
     message: an etcd-lifeboat pod may claim only a new, empty volume from a StorageClass
   - expression: >-
-      variables.mounts.all(mount, mount.all(field, field in
-      ["mountPath","mountPropagation","name","readOnly"]))
+      variables.isDrill || (variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"])))
     message: >-
       an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
       fields
-  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+  - expression: "variables.isDrill || (variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups'))))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
-      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
-      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
+      variables.isDrill || (variables.mounts.all(mount,
+      mount.?readOnly.orValue(false) || mount.mountPath in ["/var/lib/etcd-auto-backup","/backups","/volume"]))
     message: >-
       an etcd-lifeboat pod must mount all volumes read-only, except the backup
       directory
@@ -4176,6 +4260,8 @@ spec:
     name: template
   - expression: variables.template.spec
     name: pod
+  - expression: {{ quote $isDrill }}
+    name: isDrill
   - expression: variables.pod.containers[0]
     name: container
   - expression: variables.container.?args.orValue([])
@@ -4633,56 +4719,64 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: variables.pod.containers.size() == 1
+  - expression: variables.isDrill || (variables.args != ["drill-worker","etcd"])
+    message: >-
+      an etcd-lifeboat pod for a drill requires --drill-image, and must not be
+      modified, not even by a webhook
+  - expression: variables.isDrill || (variables.pod.containers.size() == 1)
     message: an etcd-lifeboat pod must have exactly one container
   - expression: >-
-      variables.pod.all(field, field in
+      variables.isDrill || variables.pod.all(field, field in
       ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.container.all(field, field in
+      variables.isDrill || variables.container.all(field, field in
       ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
   - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
     message: >-
       an etcd-lifeboat pod must use an image from {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}; to use a
       different image, reapply the manifests with that image
-  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
+  - expression: "variables.isDrill || (variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind])"
     message: >-
       an etcd-lifeboat pod must run backup-server in a DaemonSet, volume-server in a
       StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
   - expression: >-
-      variables.args.filter(arg, !(arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+      variables.isDrill || (variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--drill-job","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1)
     message: >-
       an etcd-lifeboat pod must use only supported flags and must not reference
       environment variables in its arguments
   - expression: >-
-      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
-      has(variable.valueFrom.fieldRef) &&
-      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
+      variables.isDrill || (variables.container.?env.orValue([]).all(variable,
+      has(variable.valueFrom) && has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath)))
     message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID"
-  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+  - expression: >-
+      variables.isDrill || (variables.container.terminationMessagePath ==
+      '/dev/termination-log')
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
-      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
-      'RuntimeDefault'
+      variables.isDrill ||
+      (variables.pod.securityContext.?seccompProfile.?type.orValue('') == 'RuntimeDefault')
     message: an etcd-lifeboat pod must use the RuntimeDefault seccomp profile
   - expression: >-
-      variables.pod.securityContext.all(field, field in
+      variables.isDrill || variables.pod.securityContext.all(field, field in
       ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
-      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+      variables.isDrill ||
+      (variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field == 'type' && variables.pod.securityContext.seLinuxOptions.type
+      == 'spc_t'))
     message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
-      has(variables.container.securityContext) &&
+      variables.isDrill || (has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
       ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
       !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
-      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
-      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
+      context.?readOnlyRootFilesystem.orValue(false) &&
+      context.?capabilities.?drop.orValue([]) == ['ALL'] && context.capabilities.?add.orValue([]).all(name, name ==
+      'DAC_READ_SEARCH')))
     message: >-
       an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
       drop all capabilities (only DAC_READ_SEARCH may be added)
@@ -4692,51 +4786,48 @@ spec:
     message: >-
       an etcd-lifeboat pod must not have annotations that configure the container
       runtime
-  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+  - expression: "variables.isDrill || (variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent'))"
     message: >-
       an etcd-lifeboat pod must use the service account etcd-lifeboat-agent, or
       etcd-lifeboat-request in a CronJob
   - expression: >-
-      object.kind != 'DaemonSet' ||
-      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
-      terms.size() > 0 && terms.all(term,
-      term.?matchExpressions.orValue([]).exists(label, label.key in
-      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
-      label.operator == 'Exists')))
+      variables.isDrill || (object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms, terms.size() > 0 && terms.all(term, term.?matchExpressions.orValue([]).exists(label, label.key in ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] && label.operator == 'Exists'))))
     message: >-
       an etcd-lifeboat pod that runs backup-server must have a required node affinity
       for control-plane nodes
-  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+  - expression: variables.isDrill || (object.kind != 'CronJob' || variables.volumes.size() == 0)
     message: an etcd-lifeboat pod that runs request-backup must not have volumes
   - expression: >-
-      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
-      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+      variables.isDrill || (variables.volumes.all(volume, (has(volume.hostPath) &&
+      volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim))))
     message: >-
       an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
       in a Job, a PersistentVolumeClaim
   - expression: >-
-      object.kind != 'StatefulSet' || variables.volumes.all(volume,
-      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+      variables.isDrill || (object.kind != 'StatefulSet' ||
+      variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup'))
     message: >-
       an etcd-lifeboat pod that runs volume-server may mount only the backup
       directory and its own volume
   - expression: >-
-      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
-      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
-      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
-      ["accessModes","resources","storageClassName","volumeMode"]))
+      variables.isDrill ||
+      (dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == 'volume' &&
+      claim.metadata.?annotations.orValue({}).all(key, key == 'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"])))
     message: an etcd-lifeboat pod may claim only a new, empty volume from a StorageClass
   - expression: >-
-      variables.mounts.all(mount, mount.all(field, field in
-      ["mountPath","mountPropagation","name","readOnly"]))
+      variables.isDrill || (variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"])))
     message: >-
       an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
       fields
-  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+  - expression: "variables.isDrill || (variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups'))))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
-      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
-      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
+      variables.isDrill || (variables.mounts.all(mount,
+      mount.?readOnly.orValue(false) || mount.mountPath in ["/var/lib/etcd-auto-backup","/backups","/volume"]))
     message: >-
       an etcd-lifeboat pod must mount all volumes read-only, except the backup
       directory
@@ -4745,6 +4836,8 @@ spec:
     name: template
   - expression: variables.template.spec
     name: pod
+  - expression: {{ quote $isDrill }}
+    name: isDrill
   - expression: variables.pod.containers[0]
     name: container
   - expression: variables.container.?args.orValue([])
@@ -4802,6 +4895,9 @@ spec:
         - operator
         - --image={{ $image }}
         - --listen=0.0.0.0:8080
+{{- with .Values.drillImage }}
+        - --drill-image={{ . }}
+{{- end }}
 {{- range .Values.nodeDirectories }}
         - --node-directory={{ . }}
 {{- end }}
@@ -4902,56 +4998,64 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: variables.pod.containers.size() == 1
+  - expression: variables.isDrill || (variables.args != ["drill-worker","etcd"])
+    message: >-
+      an etcd-lifeboat pod for a drill requires --drill-image, and must not be
+      modified, not even by a webhook
+  - expression: variables.isDrill || (variables.pod.containers.size() == 1)
     message: an etcd-lifeboat pod must have exactly one container
   - expression: >-
-      variables.pod.all(field, field in
+      variables.isDrill || variables.pod.all(field, field in
       ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.container.all(field, field in
+      variables.isDrill || variables.container.all(field, field in
       ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
   - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
     message: >-
       an etcd-lifeboat pod must use an image from {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}; to use a
       different image, reapply the manifests with that image
-  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
+  - expression: "variables.isDrill || (variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind])"
     message: >-
       an etcd-lifeboat pod must run backup-server in a DaemonSet, volume-server in a
       StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
   - expression: >-
-      variables.args.filter(arg, !(arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+      variables.isDrill || (variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--drill-job","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1)
     message: >-
       an etcd-lifeboat pod must use only supported flags and must not reference
       environment variables in its arguments
   - expression: >-
-      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
-      has(variable.valueFrom.fieldRef) &&
-      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
+      variables.isDrill || (variables.container.?env.orValue([]).all(variable,
+      has(variable.valueFrom) && has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath)))
     message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID"
-  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+  - expression: >-
+      variables.isDrill || (variables.container.terminationMessagePath ==
+      '/dev/termination-log')
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
-      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
-      'RuntimeDefault'
+      variables.isDrill ||
+      (variables.pod.securityContext.?seccompProfile.?type.orValue('') == 'RuntimeDefault')
     message: an etcd-lifeboat pod must use the RuntimeDefault seccomp profile
   - expression: >-
-      variables.pod.securityContext.all(field, field in
+      variables.isDrill || variables.pod.securityContext.all(field, field in
       ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
     messageExpression: "'an etcd-lifeboat pod must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
-      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+      variables.isDrill ||
+      (variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field == 'type' && variables.pod.securityContext.seLinuxOptions.type
+      == 'spc_t'))
     message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
-      has(variables.container.securityContext) &&
+      variables.isDrill || (has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
       ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
       !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
-      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
-      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
+      context.?readOnlyRootFilesystem.orValue(false) &&
+      context.?capabilities.?drop.orValue([]) == ['ALL'] && context.capabilities.?add.orValue([]).all(name, name ==
+      'DAC_READ_SEARCH')))
     message: >-
       an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
       drop all capabilities (only DAC_READ_SEARCH may be added)
@@ -4961,51 +5065,48 @@ spec:
     message: >-
       an etcd-lifeboat pod must not have annotations that configure the container
       runtime
-  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+  - expression: "variables.isDrill || (variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent'))"
     message: >-
       an etcd-lifeboat pod must use the service account etcd-lifeboat-agent, or
       etcd-lifeboat-request in a CronJob
   - expression: >-
-      object.kind != 'DaemonSet' ||
-      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
-      terms.size() > 0 && terms.all(term,
-      term.?matchExpressions.orValue([]).exists(label, label.key in
-      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
-      label.operator == 'Exists')))
+      variables.isDrill || (object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms, terms.size() > 0 && terms.all(term, term.?matchExpressions.orValue([]).exists(label, label.key in ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] && label.operator == 'Exists'))))
     message: >-
       an etcd-lifeboat pod that runs backup-server must have a required node affinity
       for control-plane nodes
-  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+  - expression: variables.isDrill || (object.kind != 'CronJob' || variables.volumes.size() == 0)
     message: an etcd-lifeboat pod that runs request-backup must not have volumes
   - expression: >-
-      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
-      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+      variables.isDrill || (variables.volumes.all(volume, (has(volume.hostPath) &&
+      volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim))))
     message: >-
       an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
       in a Job, a PersistentVolumeClaim
   - expression: >-
-      object.kind != 'StatefulSet' || variables.volumes.all(volume,
-      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+      variables.isDrill || (object.kind != 'StatefulSet' ||
+      variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup'))
     message: >-
       an etcd-lifeboat pod that runs volume-server may mount only the backup
       directory and its own volume
   - expression: >-
-      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
-      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
-      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
-      ["accessModes","resources","storageClassName","volumeMode"]))
+      variables.isDrill ||
+      (dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == 'volume' &&
+      claim.metadata.?annotations.orValue({}).all(key, key == 'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"])))
     message: an etcd-lifeboat pod may claim only a new, empty volume from a StorageClass
   - expression: >-
-      variables.mounts.all(mount, mount.all(field, field in
-      ["mountPath","mountPropagation","name","readOnly"]))
+      variables.isDrill || (variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"])))
     message: >-
       an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
       fields
-  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+  - expression: "variables.isDrill || (variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups'))))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
-      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
-      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
+      variables.isDrill || (variables.mounts.all(mount,
+      mount.?readOnly.orValue(false) || mount.mountPath in ["/var/lib/etcd-auto-backup","/backups","/volume"]))
     message: >-
       an etcd-lifeboat pod must mount all volumes read-only, except the backup
       directory
@@ -5014,6 +5115,8 @@ spec:
     name: template
   - expression: variables.template.spec
     name: pod
+  - expression: {{ quote $isDrill }}
+    name: isDrill
   - expression: variables.pod.containers[0]
     name: container
   - expression: variables.container.?args.orValue([])

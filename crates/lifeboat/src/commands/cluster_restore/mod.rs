@@ -14,7 +14,7 @@ use recovery::diagnosis::{
     DataDirState, DiagnosedSituation, DiagnosisInputs, LocalMemberState, RecoveryAdvice, advise,
 };
 use recovery::journal::MultiMemberRestoreSettings;
-use recovery::{ClusterRestoreOptions, LocalNode, RecoveryError, RestoreFrom};
+use recovery::{ClusterRestoreOptions, LocalNode, NewMachine, RecoveryError, RestoreFrom};
 use repository::directory::DEFAULT_ROOT;
 use restore::new_cluster::initial_cluster::InitialCluster;
 use restore::new_cluster::token::RestoreId;
@@ -30,6 +30,9 @@ use terminal::{TerminalConsole, options_table};
 /// quorum. On OpenShift, k3s, RKE2 and kOps, it only prints the commands for the platform's own
 /// restore tools.
 ///
+/// On a machine that has no control plane yet, it installs one from the backup, under the machine's
+/// own name and address. List all old members in --without.
+///
 /// Restore only one node (unless you use --members). Fence the other control-plane nodes with
 /// --stand-down before the restore, and rejoin them with --join afterward.
 #[derive(Debug, clap::Args)]
@@ -42,6 +45,7 @@ Examples:
   etcd-lifeboat cluster-restore latest --without node2,node3
   etcd-lifeboat cluster-restore latest --at 2026-11-22T03:15:00Z --without node2,node3
   etcd-lifeboat cluster-restore --from-this-disk --without node2,node3 --dry-run
+  etcd-lifeboat cluster-restore s3://backups/prod --offsite-key key.txt --without node1,node2,node3
   etcd-lifeboat cluster-restore --continue
   etcd-lifeboat cluster-restore --join
 
@@ -131,6 +135,22 @@ pub(crate) struct Args {
         conflicts_with = "action"
     )]
     output: Format,
+    /// Name of the node and its etcd member [default: the host name]
+    #[arg(
+        long,
+        value_name = "NAME",
+        requires = "backup",
+        help_heading = "New machine"
+    )]
+    node_name: Option<String>,
+    /// IP address of etcd and the API server [default: the source address of the default route]
+    #[arg(
+        long,
+        value_name = "IP",
+        requires = "backup",
+        help_heading = "New machine"
+    )]
+    advertise_address: Option<std::net::IpAddr>,
     #[command(flatten)]
     moment: RollForwardArgs,
     #[command(flatten)]
@@ -239,32 +259,46 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let backup = backup.map(|text| args.source.download_if_url(text, &args.backup_path, target));
     let backup = backup.transpose()?;
     let runtime = runtime()?;
-    let node = LocalNode::load(&args.backup_path, (backup.as_deref(), target), user);
-    let node = match runtime.block_on(node) {
-        Ok(node) => node,
-        Err(RecoveryError::PlatformManaged(tools)) if tools.has_quorum && !args.has_action() => {
-            output::print(&format!("{}\n", tools.text));
-            return Ok(exit_code::SUCCESS);
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let node = LocalNode::load(&args.backup_path, (backup.as_deref(), target), user.clone());
+    let node = runtime.block_on(node);
     let terminal = &TerminalConsole {
         confirmation: Confirmation { is_given: args.yes },
         print: output::print,
     };
+    let options = ClusterRestoreOptions {
+        from: match backup {
+            Some(backup) => RestoreFrom::Backup { backup, target },
+            None if args.newest => RestoreFrom::Newest,
+            None => RestoreFrom::LocalDisk,
+        },
+        without: args.without.clone(),
+        together: multi_node,
+        skip_hash_check: args.skip_hash_check,
+        allow_corrupt_alarm: args.allow_corrupt_alarm,
+        dry_run: args.plan,
+    };
+    let node = match node {
+        Ok(node) => node,
+        Err(error) => {
+            let machine = NewMachine {
+                backup_path: args.backup_path.clone(),
+                user,
+                name: args.node_name.clone(),
+                address: args.advertise_address,
+            };
+            runtime.block_on(run_without_control_plane(
+                &args, error, machine, options, terminal,
+            ))?;
+            return Ok(exit_code::SUCCESS);
+        }
+    };
+    if args.node_name.is_some() || args.advertise_address.is_some() {
+        return Err(usage_error(
+            "--node-name and --advertise-address apply only to a new machine, but etcd is already \
+             configured on this one",
+        ));
+    }
     if args.is_restore() {
-        let options = ClusterRestoreOptions {
-            from: match backup {
-                Some(backup) => RestoreFrom::Backup { backup, target },
-                None if args.newest => RestoreFrom::Newest,
-                None => RestoreFrom::LocalDisk,
-            },
-            without: args.without,
-            together: multi_node,
-            skip_hash_check: args.skip_hash_check,
-            allow_corrupt_alarm: args.allow_corrupt_alarm,
-            dry_run: args.plan,
-        };
         runtime.block_on(recovery::restore(node, options, terminal))?;
     } else if args.stand_down {
         runtime.block_on(recovery::fence_node(node, terminal))?;
@@ -283,6 +317,32 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return print_diagnosis(&node, &facts, args.output);
     }
     Ok(exit_code::SUCCESS)
+}
+
+/// Handles a machine that cannot be loaded as a node, for the reason in `error`.
+async fn run_without_control_plane(
+    args: &Args,
+    error: RecoveryError,
+    machine: NewMachine,
+    options: ClusterRestoreOptions,
+    terminal: &TerminalConsole,
+) -> Result<(), RecoveryError> {
+    match error {
+        RecoveryError::PlatformManaged(tools) if tools.has_quorum && !args.has_action() => {
+            output::print(&format!("{}\n", tools.text));
+            Ok(())
+        }
+        RecoveryError::PlatformManaged(tools) if tools.is_new_machine && args.backup.is_some() => {
+            machine.restore(options, terminal).await
+        }
+        RecoveryError::PartiallyInstalled(journal) if args.resume => {
+            machine.resume(*journal, terminal).await
+        }
+        RecoveryError::PartiallyInstalled(journal) if args.rollback => {
+            NewMachine::roll_back(&journal, terminal)
+        }
+        error => Err(error),
+    }
 }
 
 fn print_diagnosis(

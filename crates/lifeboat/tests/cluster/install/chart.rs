@@ -27,6 +27,10 @@ fn helm_renders_what_the_manifests_are() {
             vec!["monitoring=true", "docsUrl=https://docs.example/v1/"],
             vec!["--monitoring", "--docs-url", "https://docs.example/v1/"],
         ),
+        (
+            vec!["drillImage=registry.example/etcd:3.6"],
+            vec!["--drill-image=registry.example/etcd:3.6"],
+        ),
         (vec!["crds=true"], vec!["--crds"]),
         (
             vec!["crds=true", "openshift=true"],

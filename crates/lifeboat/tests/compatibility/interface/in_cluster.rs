@@ -182,7 +182,7 @@ impl Scenario {
     fn observe_plugin(&mut self) {
         self.run_ok("runbook");
         self.json("status", "");
-        for name in ["status", "list", "top", "upgrade-check"] {
+        for name in ["status", "list", "top", "upgrade-check", "report"] {
             self.plugin_json(name, "");
         }
         self.observe_space(&format!("{PLUGIN} space"), "");
@@ -259,7 +259,7 @@ impl Scenario {
         ] {
             self.json("restore", &format!("latest {HERE} {arguments}"));
         }
-        for name in ["top", "upgrade-check"] {
+        for name in ["top", "upgrade-check", "drill"] {
             self.json(name, HERE);
         }
         // The kubelets are too old for this version, which is a finding.

@@ -6,6 +6,7 @@ mod bug_reports;
 mod damage;
 mod interrupted;
 mod machine;
+mod new_machine;
 mod plain_keys;
 mod platforms;
 mod property;

@@ -120,13 +120,15 @@ fn install(machine: &SystemdMachine, number: usize) {
     }
 }
 
-struct Machines {
+pub(super) struct Machines {
     machines: Vec<SystemdMachine>,
-    _programs: TestDir,
+    programs: TestDir,
+    network: Arc<PrivateNetwork>,
+    pub(super) authority: CertificateAuthority,
 }
 
 impl Machines {
-    fn start(binaries: &EtcdInstallation) -> Option<Machines> {
+    pub(super) fn start(binaries: &EtcdInstallation) -> Option<Machines> {
         let Some(network) = PrivateNetwork::create() else {
             skip("cannot create a network namespace: run as root");
             return None;
@@ -167,7 +169,9 @@ impl Machines {
         }
         let mut all = Machines {
             machines,
-            _programs: programs,
+            programs,
+            network,
+            authority,
         };
         for number in NUMBERS {
             all.switch_on(number);
@@ -185,23 +189,34 @@ impl Machines {
         Some(all)
     }
 
-    fn machine(&self, number: usize) -> &SystemdMachine {
+    pub(super) fn machine(&self, number: usize) -> &SystemdMachine {
         &self.machines[number - 1]
+    }
+
+    /// Boots a blank fourth machine, in place of any earlier one.
+    pub(super) fn replace_spare(&mut self) {
+        self.machines.truncate(NUMBERS.len());
+        self.machines.extend(SystemdMachine::create(
+            &self.network,
+            self.programs.path(),
+            &[],
+        ));
+        self.switch_on(self.machines.len());
     }
 
     fn switch_on(&mut self, number: usize) {
         self.machines[number - 1].power_on();
     }
 
-    fn lose_power(&mut self, number: usize) {
+    pub(super) fn lose_power(&mut self, number: usize) {
         self.machines[number - 1].lose_power();
     }
 
-    fn run(&self, number: usize, script: &str) -> Output {
+    pub(super) fn run(&self, number: usize, script: &str) -> Output {
         self.machine(number).run(script)
     }
 
-    fn ok(&self, number: usize, script: &str) -> String {
+    pub(super) fn ok(&self, number: usize, script: &str) -> String {
         let output = self.run(number, script);
         let said = told(&output);
         if script.starts_with("etcd-lifeboat") {
@@ -211,7 +226,7 @@ impl Machines {
         said
     }
 
-    fn refused(&self, number: usize, flags: &str) -> String {
+    pub(super) fn refused(&self, number: usize, flags: &str) -> String {
         let command = format!("etcd-lifeboat cluster-restore --yes {flags}");
         let output = self.run(number, &command);
         let said = told(&output);
@@ -224,7 +239,7 @@ impl Machines {
         said
     }
 
-    fn etcdctl(&self, number: usize, command: &str) -> Output {
+    pub(super) fn etcdctl(&self, number: usize, command: &str) -> Output {
         let pki = "/etc/ssl/etcd/ssl";
         let script = format!(
             "etcdctl --endpoints=https://{}:2379 --cacert={pki}/ca.pem --cert={pki}/member.pem --key={pki}/member-key.pem --command-timeout=3s {command}",
@@ -233,7 +248,7 @@ impl Machines {
         self.run(number, &script)
     }
 
-    fn wait_until_healthy(&self, number: usize) {
+    pub(super) fn wait_until_healthy(&self, number: usize) {
         let deadline = Instant::now() + scaled_timeout(Duration::from_secs(60));
         loop {
             let healthy = self.etcdctl(number, "endpoint health");

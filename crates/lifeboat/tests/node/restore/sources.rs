@@ -8,7 +8,6 @@ use crate::support::node::{backup_once, fill, lifeboat, names, text, told};
 use rstest::rstest;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -351,49 +350,6 @@ fn a_disk_that_is_too_small_is_refused_and_nothing_is_left_on_it() {
         text(&snapshot),
         &["--backup-path", text(dir.path())],
     );
-}
-
-#[test]
-fn documented_restore_drill_works() {
-    let can = Command::new("unshare").args(["--net", "true"]).status();
-    if !can.is_ok_and(|status| status.success()) {
-        return test_support::requirement::skip("no network of one's own: run as root");
-    }
-    let Some(binaries) = require_default() else {
-        return;
-    };
-    let server = TestEtcd::start(&binaries);
-    server.etcdctl_ok(&["put", "/registry/pods/shop/web", "value"]);
-    let dir = TempDir::new().unwrap();
-    let repository = dir.path().join("backups");
-    assert!(backup_once(&server, &repository, &[]).status.success());
-    let page = include_str!("../../../../../docs/how-to/restore-drill.md");
-    let blocks = page.split("```sh drill\n").skip(1);
-    let commands: String = blocks
-        .map(|rest| rest.split_once("```").unwrap().0)
-        .collect();
-    let drill = dir.path().join("drill");
-    let commands = commands
-        .replace(
-            "latest",
-            &format!("latest --backup-dir {}", text(&repository)),
-        )
-        .replace("/var/tmp/drill", text(&drill));
-    let own = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
-    let programs = [own, &binaries.etcd].map(|program| text(program.parent().unwrap()));
-    let path = format!("{}:{}", programs.join(":"), std::env::var("PATH").unwrap());
-    let output = Command::new("timeout")
-        .args(["120", "bash", "-euc", &commands])
-        .env("PATH", path)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", told(&output));
-    assert!(
-        told(&output).contains("/registry/pods/shop/web\n"),
-        "{}",
-        told(&output)
-    );
-    assert!(!drill.exists());
 }
 
 #[test]

@@ -461,10 +461,30 @@ fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
         ],
     );
     agent.wait_for("off-site backup uploaded");
+    let newest = wait_until("a held backup", || {
+        crate::support::node::newest(&dir.path().join("backups"))
+            .into_iter()
+            .next()
+            .filter(|name| {
+                lifeboat(&["hold", name, "--backup-dir", &at("backups")])
+                    .status
+                    .success()
+            })
+    });
+    let drill = lifeboat(&[
+        "drill",
+        &newest,
+        "--backup-dir",
+        &at("backups"),
+        "--etcd",
+        binaries.etcd.to_str().unwrap(),
+    ]);
+    assert!(drill.status.success(), "{drill:?}");
     let metrics = wait_until("metrics of a backup and of the change log", || {
         let (_, metrics) = agent.get("/metrics");
         let is_there = |name: &str| metrics.contains(name);
-        (is_there("snapshot_revision") && is_there("change_log_until")).then_some(metrics)
+        (is_there("snapshot_revision") && is_there("change_log_until") && is_there("last_drill"))
+            .then_some(metrics)
     });
     agent.terminate();
     // Some metrics have samples only on nodes with several etcds, so also read the TYPE lines.

@@ -33,6 +33,8 @@ pub(crate) fn wait_until<T>(what: &str, condition: impl FnMut() -> Option<T>) ->
 /// A real kubeadm cluster with the etcd-lifeboat image loaded.
 pub(crate) struct KubeadmFixture {
     pub cluster: KubeadmCluster,
+    /// The environment variables of the image, which is built when it is first loaded.
+    pub image_environment: &'static [&'static str],
     start: Instant,
 }
 
@@ -69,6 +71,7 @@ impl KubeadmFixture {
             println!("{:6.1} s  {step}", start.elapsed().as_secs_f64());
         });
         KubeadmFixture {
+            image_environment: &[],
             cluster: cluster.unwrap(),
             start,
         }
@@ -110,7 +113,7 @@ impl KubeadmFixture {
             let content = ImageContent {
                 entrypoint: Some("/etcd-lifeboat"),
                 files: with_libraries(&program, "etcd-lifeboat", None).unwrap(),
-                ..ImageContent::default()
+                environment: self.image_environment,
             };
             write_image(&file, IMAGE, &content).unwrap();
         }

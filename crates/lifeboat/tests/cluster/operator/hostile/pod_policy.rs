@@ -15,6 +15,8 @@ use test_support::kubernetes::cluster::client_from_kubeconfig;
 
 const SERVERS: &str = "DaemonSet/backup-server-daemon-set";
 const VOLUMES: &str = "StatefulSet/etcd-backup-volume-node-1";
+const DRILL: &str = "Job/drill";
+const DRILL_IMAGE: &str = "--drill-image=registry.example/etcd:3.6";
 const JOB: &str = "Job/on-claim";
 const REQUESTS: &str = "CronJob/nightly";
 
@@ -73,6 +75,19 @@ fn refused_changes() -> Vec<(&'static str, &'static str, Value, &'static str)> {
         (SERVERS, "P/dnsConfig", json!({"nameservers": ["192.0.2.1"]}), "must not set dnsConfig"),
         (SERVERS, "P/nodeName", json!("worker"), "must not set nodeName"),
         (SERVERS, "P/affinity", Value::Null, "required node affinity for control-plane nodes"),
+        // A drill's pod that differs in any way is subject to the ordinary rules.
+        (DRILL, "P/initContainers/0/image", json!("registry.example/etcd:other"), "must not be modified"),
+        (DRILL, "P/initContainers/0/command/-", json!("--listen-client-urls=http://0.0.0.0:1"), "must not be modified"),
+        (DRILL, "P/initContainers/0/env", json!([{"name": "ETCD_NAME", "value": "a"}]), "must not be modified"),
+        (DRILL, "P/initContainers/0/resources/limits", Value::Null, "must not be modified"),
+        (DRILL, "P/volumes/0/hostPath/path", json!("/var/lib/etcd-auto-backup"), "must not be modified"),
+        (DRILL, "P/securityContext/runAsUser", json!(0), "must not be modified"),
+        (DRILL, "P/automountServiceAccountToken", json!(true), "must not be modified"),
+        (DRILL, "P/activeDeadlineSeconds", Value::Null, "must not be modified"),
+        (DRILL, "P/hostNetwork", json!(true), "must not be modified"),
+        (DRILL, "C/args/0", json!("get"), "must not set"),
+        (DRILL, "/parallelism", json!(9), "must not be modified"),
+        (DRILL, "C/image", json!("other"), "must use an image from"),
         // Privileges.
         (SERVERS, "P/hostPID", json!(true), "must not set hostPID"),
         (SERVERS, "P/hostIPC", json!(true), "must not set hostIPC"),
@@ -126,7 +141,7 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
         return;
     };
     let directory = "--node-directory=/srv/audit";
-    let all = manifests(IMAGE, &["--crds", "--monitoring", directory]);
+    let all = manifests(IMAGE, &["--crds", "--monitoring", directory, DRILL_IMAGE]);
     // The test runs the operator itself, and the Prometheus operator is not installed.
     let wanted = all.split("---\n").filter(|object| {
         !object.contains("kind: Deployment\n") && !object.contains("monitoring.coreos.com")
@@ -134,7 +149,8 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
     cluster.apply(&wanted.collect::<Vec<_>>().join("---\n"));
     cluster.kubeconfig = cluster.account_kubeconfig("etcd-lifeboat", "etcd-lifeboat-operator");
     cluster.may_be_refused = true;
-    let workloads = create_every_workload(&cluster, directory);
+    let mut workloads = create_every_workload(&cluster, directory);
+    workloads.push(create_drill_job(&cluster));
     let client = cluster.block_on(client_from_kubeconfig(&cluster.kubeconfig));
     let create = |workload: &str, change: Option<(&str, &Value)>| {
         let (kind, name) = workload.split_once('/').unwrap();
@@ -183,6 +199,13 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    let without_flag = manifests(IMAGE, &["--crds"]);
+    let policies = without_flag
+        .split("---\n")
+        .filter(|object| object.contains("kind: ValidatingAdmissionPolicy\n"));
+    cluster.apply(&policies.collect::<Vec<_>>().join("---\n"));
+    wait_until("the drill's Job to be denied", || create(DRILL, None).err());
 
     let webhook = json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": {
         "conversionReviewVersions": ["v1"],
@@ -237,6 +260,34 @@ fn create_every_workload(cluster: &OperatorCluster, directory: &str) -> Vec<Valu
         (items.len() == NodeFileLayout::all().count() + 3).then(|| items.clone())
     }));
     workloads
+}
+
+/// Requests a drill as a backup server does, and returns the operator's Job.
+fn create_drill_job(cluster: &OperatorCluster) -> Value {
+    let _ = cluster.kubectl_ok(&["-n", "etcd-lifeboat", "delete", "lease", "--all"]);
+    let _operator = Operator::start(cluster, "a", &[DRILL_IMAGE, "--controllers=drills"]);
+    cluster.apply("---\n{apiVersion: lifeboat.etcd.io/v1alpha1, kind: NodeBackup, metadata: {name: other}, spec: {}}");
+    let patch =
+        json!({"status": {"drill": {"jobRequestedAt": jiff::Timestamp::now()}}}).to_string();
+    let _ = cluster.kubectl_ok(&[
+        "patch",
+        "nodebackup",
+        "other",
+        "--subresource=status",
+        "--type=merge",
+        "-p",
+        &patch,
+    ]);
+    let mut job = wait_until("the drill's Job", || {
+        get(
+            cluster,
+            &["-n", "etcd-lifeboat", "jobs", "-lapp=etcd-lifeboat-drill"],
+        )?["items"]
+            .get(0)
+            .cloned()
+    });
+    job["metadata"]["name"] = "drill".into();
+    job
 }
 
 /// A workload under another name, without what the API server has generated.
