@@ -55,7 +55,7 @@ struct ListingTask {
     flags: Vec<String>,
     token: String,
     revision: i64,
-    kms_resources: BTreeSet<String>,
+    opaque_resources: BTreeSet<String>,
 }
 
 pub(crate) fn check(program: &Path, dir: &Path, restored: &RestoredData) -> StepOutput {
@@ -98,7 +98,7 @@ pub(crate) fn check(program: &Path, dir: &Path, restored: &RestoredData) -> Step
         flags,
         token,
         revision: restored.expected.revision,
-        kms_resources: restored.kms_resources.clone(),
+        opaque_resources: restored.opaque_resources.clone(),
     };
     write(TASK_FILE, &serde_json::to_string(&task)?)?;
 
@@ -129,8 +129,8 @@ pub fn run_worker() -> StepOutput {
         let api = wait_until_live(&mut server, &task.token).await?;
         let (mut listed, mut objects, mut skipped) = (0, 0, Vec::new());
         for (group, resource) in stored_resources(&api).await? {
-            let uses_kms = task
-                .kms_resources
+            let is_opaque = task
+                .opaque_resources
                 .iter()
                 .any(|name| name.rsplit('/').next() == Some(&resource));
             match for_each_item(&api, &format!("{group}/{resource}"), task.revision, |_| {
@@ -139,7 +139,7 @@ pub fn run_worker() -> StepOutput {
             .await
             {
                 Ok(()) => listed += 1,
-                Err(error) if uses_kms || error.message.contains("conversion webhook") => {
+                Err(error) if is_opaque || error.message.contains("conversion webhook") => {
                     skipped.push(resource)
                 }
                 Err(error) => return Err(error.into()),
@@ -152,7 +152,7 @@ pub fn run_worker() -> StepOutput {
         );
         if !skipped.is_empty() {
             detail += &format!(
-                "; not checked without a KMS or conversion webhook: {}",
+                "; not checked without their keys or conversion webhook: {}",
                 skipped.join(", ")
             );
         }

@@ -19,7 +19,7 @@ use text::escape::counted;
 
 /// OpenShift's own API servers keep their keys in Secrets, not on the node.
 const OPENSHIFT_ROOT: &[u8] = b"/openshift.io/";
-const MAX_KMS_RESOURCES: usize = 10_000;
+const MAX_OPAQUE_RESOURCES: usize = 10_000;
 
 #[derive(Default)]
 pub(crate) struct ObjectCheck {
@@ -27,8 +27,8 @@ pub(crate) struct ObjectCheck {
     keys: Option<DecryptionKeys>,
     roots: Vec<String>,
     pub(crate) counts: ObjectCounts,
-    /// The resources that an API server cannot list without the KMS, as etcd keys name them.
-    pub(crate) kms_resources: BTreeSet<String>,
+    /// The resources that an API server cannot decrypt with the archived keys.
+    pub(crate) opaque_resources: BTreeSet<String>,
     first_problem: Option<String>,
     reasons_not_checked: BTreeSet<&'static str>,
 }
@@ -136,15 +136,14 @@ impl ObjectCheck {
         match decode(value) {
             Ok(()) => self.counts.decrypted += u64::from(plain.is_some()),
             Err(stored::ObjectDecodeError::Encrypted(prefix)) if prefix.provider == "kms" => {
-                if self.kms_resources.len() < MAX_KMS_RESOURCES {
-                    self.kms_resources
-                        .extend(parse_object_key(key, "").map(|object| object.resource));
-                }
-                self.skip("encrypted by a KMS");
+                self.skip_opaque(key, "encrypted by a KMS");
             }
             Err(stored::ObjectDecodeError::Encrypted(prefix)) => {
                 if self.keys.is_none() {
-                    self.skip("encrypted with keys that you have to back up separately");
+                    self.skip_opaque(
+                        key,
+                        "encrypted with keys that you have to back up separately",
+                    );
                 } else if self
                     .keys
                     .iter()
@@ -169,6 +168,14 @@ impl ObjectCheck {
             Err(error) => self.fail(key, &error.to_string()),
         }
         self.counts.total += 1;
+    }
+
+    fn skip_opaque(&mut self, key: &[u8], reason: &'static str) {
+        if self.opaque_resources.len() < MAX_OPAQUE_RESOURCES {
+            self.opaque_resources
+                .extend(parse_object_key(key, "").map(|object| object.resource));
+        }
+        self.skip(reason);
     }
 
     fn skip(&mut self, reason: &'static str) {

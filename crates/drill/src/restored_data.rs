@@ -37,7 +37,7 @@ pub(crate) struct ScratchRestore<'r> {
 pub(crate) struct RestoredData {
     pub(crate) expected: ExpectedState,
     pub(crate) archive: ArchivedNode,
-    pub(crate) kms_resources: BTreeSet<String>,
+    pub(crate) opaque_resources: BTreeSet<String>,
 }
 
 impl ScratchRestore<'_> {
@@ -70,7 +70,7 @@ impl ScratchRestore<'_> {
         Some(RestoredData {
             expected,
             archive,
-            kms_resources: objects.kms_resources,
+            opaque_resources: objects.opaque_resources,
         })
     }
 
@@ -98,11 +98,14 @@ impl ScratchRestore<'_> {
         let plan = plan_restore(&settings, &[PEER_URL.into()], Timestamp::now())?;
         let archive = plan.source().archived_node(MAX_ARCHIVED_FILE_BYTES)?;
         let outcome = restore(&plan, Timestamp::now(), self.monitor)?;
-        let detail = format!(
+        let mut detail = format!(
             "{}, {}",
             size(plan.source().data_bytes),
             outcome.proof.description()
         );
+        if let Some(point) = &self.point {
+            detail += &format!(", rolled forward to revision {}", point.revision);
+        }
         Ok(((plan, archive), detail))
     }
 
@@ -151,7 +154,7 @@ impl ScratchRestore<'_> {
         Ok((
             ExpectedState {
                 revision,
-                keys,
+                keys: keys.saturating_sub(summary.has_bump_marker.into()),
                 compact_revision,
                 hash,
             },

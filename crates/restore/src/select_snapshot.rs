@@ -29,6 +29,8 @@ pub struct LatestBackup {
     pub entry: RepositoryEntry,
     /// An explanation of the choice, for the user.
     pub reason: String,
+    /// Whether a newer backup was skipped because it is unreadable or unverified.
+    pub is_fallback: bool,
     /// The newest backups of other incarnations, which the user could also mean.
     pub others: Vec<RepositoryEntry>,
 }
@@ -104,11 +106,15 @@ pub fn find_latest_backup(
         let others = others.into_iter().map(|other| other.name.as_str());
         let others = others.filter(|name| is_same_cluster(&root.join(name)));
         if is_same_cluster(&root.join(&best.name)) {
+            let unreadable = unreadable_backup_note(&entries, best);
+            let is_skipped =
+                |other: &BackupCandidate| !other.verified && other.order() > best.order();
             return Ok(named(&best.name).map(|entry| LatestBackup {
                 entry,
                 reason: explain_selection(best, &all)
                     + &foreign_backup_note(largest.as_ref(), best)
-                    + &unreadable_backup_note(&entries, best),
+                    + &unreadable,
+                is_fallback: !unreadable.is_empty() || all.iter().any(is_skipped),
                 others: others.filter_map(named).collect(),
             }));
         }

@@ -66,7 +66,9 @@ fn read_file(path: &Path) -> Result<Vec<FleetDestination>, Box<dyn Error>> {
     let file: FleetFile =
         serde_saphyr::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
             // The rest quotes the file, which may be a private key that was passed by mistake.
-            error.without_snippet().to_string()
+            error
+                .without_snippet()
+                .render_with_formatter(&serde_saphyr::UserMessageFormatter)
         })?;
     let (mut clusters, mut seen) = (file.clusters, BTreeSet::new());
     let absolute = std::path::absolute(path)?;

@@ -28,7 +28,8 @@ impl<'k> LiveKeys<'k> {
         }
     }
 
-    /// Returns the next key.
+    /// Returns the next key. Skips the empty key, which marks a revision bump and is invisible to
+    /// clients.
     // Not an `Iterator`, because iteration cannot continue after an error.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<KeyMetadata>, FileAccessError> {
@@ -41,6 +42,10 @@ impl<'k> LiveKeys<'k> {
                 }
             };
             let key = encoded_key(record);
+            if key.is_empty() {
+                self.base.next()?;
+                continue;
+            }
             let is_stored = |changed: &(&Vec<u8>, _)| changed.0.as_slice() <= key;
             let Some((changed_key, changed)) = self.changed.next_if(is_stored) else {
                 return self.base.next()?.map(KeyMetadata::decode).transpose();

@@ -32,6 +32,9 @@ pub struct ContentSummary {
     pub compact_revision: i64,
     /// Number of keys with a value at the newest revision.
     pub live_keys: u64,
+    /// Whether `live_keys` includes the empty key, which a revision bump leaves behind for good.
+    /// `etcdutl` counts it, but clients cannot see it.
+    pub has_bump_marker: bool,
     /// Number of stored changes, including deletions.
     pub records: u64,
     /// The raft index of the last entry that the file reflects.
@@ -225,6 +228,7 @@ impl<'s> ContentChecker<'s> {
         // A revision bump writes a marker record with an empty value, which decodes as the empty
         // key.
         let bump_marker = !tombstone && entry.value.is_empty();
+        self.summary.has_bump_marker |= bump_marker;
         // The gap before a marker is expected.
         if !bump_marker {
             let gaps = &mut self.chains.gaps;

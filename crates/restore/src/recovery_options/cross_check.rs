@@ -15,7 +15,7 @@ use disk::progress::ProgressMonitor;
 use disk::scratch_file;
 use etcd_file::finding::printable;
 use etcd_file::keyspace::{
-    KeyMetadata, LiveKeys, SortedKeys, ValueFingerprinter, WalReplayOutcome, read, replay_up_to,
+    LiveKeys, SortedKeys, ValueFingerprinter, WalReplayOutcome, read, replay_up_to,
 };
 use repository::change_log::ChangeLog;
 use std::error::Error;
@@ -139,12 +139,12 @@ impl ReferenceBackup {
         let no_replay = WalReplayOutcome::default();
         let mut member_keys = LiveKeys::new(member_keys, &no_replay);
         let mut backup_keys = LiveKeys::new(backup_keys, &no_replay);
-        let mut backup_key = next_key(&mut backup_keys)?;
+        let mut backup_key = backup_keys.next()?;
         // An etcd that was reset and has since passed the backup's revision shares no key with it.
         let mut is_related = backup_key.is_none();
-        while let Some(key) = next_key(&mut member_keys)? {
+        while let Some(key) = member_keys.next()? {
             while backup_key.as_ref().is_some_and(|old| old.key < key.key) {
-                backup_key = next_key(&mut backup_keys)?;
+                backup_key = backup_keys.next()?;
             }
             if key.create_revision.min(key.mod_revision.main) > self.revision {
                 continue;
@@ -182,14 +182,6 @@ fn diverged(key: &[u8], from: &str) -> RecoveryOptionVerdict {
     RecoveryOptionVerdict::Diverged(format!("key {} does not match {from}", printable(key)))
 }
 
-/// Skips the empty key, which marks a revision bump and is invisible to clients.
-fn next_key(keys: &mut LiveKeys<'_>) -> CrossCheckResult<Option<KeyMetadata>> {
-    Ok(match keys.next()? {
-        Some(marker) if marker.key.is_empty() => keys.next()?,
-        next => next,
-    })
-}
-
 fn first_difference(
     member_keys: &SortedKeys,
     mut expected: LiveKeys<'_>,
@@ -197,7 +189,7 @@ fn first_difference(
     let no_replay = WalReplayOutcome::default();
     let mut member_keys = LiveKeys::new(member_keys, &no_replay);
     loop {
-        match (next_key(&mut member_keys)?, next_key(&mut expected)?) {
+        match (member_keys.next()?, expected.next()?) {
             (Some(left), Some(right)) if left.key == right.key && left.is_same_version(&right) => {}
             (left, right) => return Ok(left.into_iter().chain(right).map(|left| left.key).min()),
         }

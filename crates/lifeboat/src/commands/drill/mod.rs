@@ -145,6 +145,21 @@ fn run_one(args: &Args, drill: &LocalDrill, parent: &Path) -> anyhow::Result<Dri
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned();
+    if source
+        .selected
+        .latest
+        .as_ref()
+        .is_some_and(|latest| latest.is_fallback)
+    {
+        let problem = format!(
+            "the newest backup is unusable; a restore would fall back to {}",
+            report.backup
+        );
+        report.backup = LATEST.into();
+        report.step::<()>(StepName::Restore, || Err(StepError::Failed(problem)));
+        report.skip_remaining("an earlier step failed");
+        return Ok(report);
+    }
     let bar = TerminalProgress::new();
     let monitor = RateLimitingMonitor::new(Arc::new(bar.clone()), None);
     drill.run(

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use tempfile::TempDir;
 use test_support::etcd_binaries::{EtcdInstallation, EtcdMinorVersion, require, require_default};
-use test_support::etcd_server::TestEtcd;
+use test_support::etcd_server::{PreparedMember, TestEtcd};
 
 const RIGHT_KEY: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 const WRONG_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
@@ -171,6 +171,57 @@ fn a_good_backup_passes_with_each_etcd_version(#[values(4, 5, 6, 7)] minor: u32)
         logbook.contains("drill restored and started in"),
         "{logbook}"
     );
+}
+
+/// A revision bump leaves a record without a key in the database, which survives compaction.
+#[rstest]
+fn a_cluster_that_was_itself_restored_passes(#[values(4, 5, 6, 7)] minor: u32) {
+    let Some(mut fixture) = Fixture::new(require(EtcdMinorVersion(3, minor))) else {
+        return;
+    };
+    let (name, member) = (fixture.back_up(), PreparedMember::new(&fixture.binaries));
+    let (original, data_dir) = (fixture.path("original"), member.data_dir());
+    std::fs::rename(fixture.path("backups"), &original).unwrap();
+    let original = original.join(name);
+    let mut restore = command(&[
+        "restore",
+        text(&original),
+        "--bump-revision=auto",
+        "--data-dir",
+        text(&data_dir),
+    ]);
+    let restored = restore.args(member.flags()).output().unwrap();
+    assert!(restored.status.success(), "{}", told(&restored));
+    fixture.server = PreparedMember::start(vec![member]).remove(0);
+
+    let bumped = fixture.path("backups").join(fixture.back_up());
+    assert_eq!(steps_with(&fixture.drill(&[]), "failed"), "");
+    let diff = lifeboat(&["diff", "-ojson", text(&original), text(&bumped)]);
+    assert_eq!(
+        serde_json::from_slice::<Value>(&diff.stdout).unwrap()["changes"],
+        json!([])
+    );
+    let client = fixture.server.client();
+    for compacts in [false, true] {
+        if compacts {
+            client.compact(client.put(b"compact_rev_key", b"3"));
+        }
+        client.put(b"compact_rev_key", b"4");
+        fixture.back_up();
+        assert_eq!(steps_with(&fixture.drill(&[]), "passed"), UP_TO_RESTART);
+    }
+}
+
+#[test]
+fn an_older_backup_does_not_stand_in_for_an_unreadable_one() {
+    let Some(fixture) = Fixture::new(require_default()) else {
+        return;
+    };
+    let older = fixture.back_up();
+    let newest = fixture.path("backups").join(fixture.back_up());
+    std::fs::write(newest.join("backup.json"), "").unwrap();
+    assert_eq!(steps_with(&fixture.drill(&[]), "failed"), "restore");
+    assert_eq!(steps_with(&fixture.drill(&[&older]), "failed"), "");
 }
 
 #[test]

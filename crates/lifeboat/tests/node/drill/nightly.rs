@@ -91,8 +91,9 @@ fn each_subject_restores_its_own_data() {
     let root = &fixture.path("backups");
     let [oldest, middle, newest] = [b"1", b"2", b"3"].map(|value| {
         let revision = fixture.server.client().put(b"key", value);
-        fixture.back_up();
-        (log_backup(root), revision)
+        let name = fixture.back_up();
+        log_backup(root);
+        (name, revision)
     });
     for (subject, backup, revision) in [
         (DrillSubject::NewestBackup, newest.0, None),
