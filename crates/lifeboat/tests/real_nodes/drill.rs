@@ -85,7 +85,14 @@ fn drills_run_by_default_and_start_etcd_with_an_image() {
         nodes.events().contains("DrillFailed").then_some(())
     });
 
-    assert!(shell("kubectl lifeboat report --since 90d").contains("restored and started in"));
+    let report = shell("kubectl lifeboat report --since 90d");
+    for expected in [
+        "restored and started in",
+        "| failed |",
+        "no off-site upload",
+    ] {
+        assert!(report.contains(expected), "{expected}");
+    }
     assert!(shell("kubectl lifeboat report -o csv --rpo 1s").contains("\ngap in backups,node1,"));
     let report: Value = serde_json::from_str(&shell("kubectl lifeboat report -o json")).unwrap();
     assert!(report["nodes"][0]["days"][0]["backup_rpo_seconds"].is_i64());

@@ -16,7 +16,7 @@ const DAY_S: i64 = 86_400;
 /// The members take turns, and etcd recommends at most seven.
 const MAX_DAYS_BETWEEN_DRILLS: usize = 7;
 const NO_ATTEMPT: &str =
-    "no failure was recorded; the backup server was stopped, disabled or on a longer schedule";
+    "no failure was recorded; the server may have been stopped or on a longer schedule";
 
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct AuditCriteria {
@@ -73,7 +73,7 @@ impl NodeAudit {
         };
         if first > criteria.since {
             audit.caveats.push(format!(
-                "the logbook begins on {first}, so earlier days are unknown"
+                "the logbook begins during {first}, and there is no earlier evidence"
             ));
         }
         let backups = Series::new(

@@ -9,7 +9,8 @@ use text::tabular::{csv_record, markdown_table, markdown_text};
 
 pub(super) const LIMITS: [&str; 4] = [
     "The RPO is the maximum age that a node's newest verified backup reached. It ignores the change \
-     log and the other nodes, either of which may have had newer data.",
+     log and the other nodes, either of which may have had newer data. Verification checks file \
+     integrity, so a backup that fails a drill still counts toward the RPO.",
     "The restore time covers building etcd's data directory from a local backup and, where stated, \
      starting one etcd member. It is not a recovery time objective (RTO) test.",
     "A drill does not measure detecting an outage, provisioning machines, downloading an off-site \
@@ -21,7 +22,7 @@ pub(super) const LIMITS: [&str; 4] = [
 
 #[derive(Serialize)]
 pub(super) struct AuditReport {
-    pub(super) complete: bool,
+    pub(super) all_logbooks_read: bool,
     #[serde(flatten)]
     pub(super) criteria: AuditCriteria,
     pub(super) nodes: Vec<NodeReport>,
@@ -103,6 +104,16 @@ fn figures(days: &[AuditDay], format: fn(SignedDuration) -> String) -> Vec<Strin
     cells
 }
 
+fn last_drill(days: &[AuditDay]) -> &'static str {
+    let results = drills(days).filter_map(|drill| match drill.what.outcome {
+        DrillOutcome::Passed if drill.what.etcd_started => Some("passed"),
+        DrillOutcome::Passed => Some("passed without starting etcd"),
+        DrillOutcome::Failed => Some("failed"),
+        DrillOutcome::Skipped => None,
+    });
+    results.last().unwrap_or("none recorded")
+}
+
 fn readable(duration: SignedDuration) -> String {
     format!("{duration:#}")
 }
@@ -125,7 +136,7 @@ impl AuditReport {
         let [local, offsite] =
             [backup_rpo_seconds, offsite_rpo_seconds].map(SignedDuration::from_secs);
         format!(
-            "This report covers {since} to {until:.0}, in UTC. RPO and restore time are the worst \
+            "The requested period is {since} to {until:.0}. RPO and restore time are the worst \
              values measured. A gap is a period in which a node's newest backup became older than \
              {local:#}, or its newest off-site backup older than {offsite:#}."
         )
@@ -136,7 +147,14 @@ impl AuditReport {
         let mut notes = String::new();
         for report in &self.nodes {
             let (node, audit) = (&report.node, &report.audit);
-            totals.push([vec![node.clone()], figures(&audit.days, readable)].concat());
+            totals.push(
+                [
+                    vec![node.clone()],
+                    figures(&audit.days, readable),
+                    vec![last_drill(&audit.days).into()],
+                ]
+                .concat(),
+            );
             notes.extend(
                 report
                     .notes()
@@ -176,7 +194,10 @@ impl AuditReport {
         let sections = [
             (
                 "Summary",
-                markdown_table(&[&["Node"][..], &FIGURES].concat(), &totals),
+                markdown_table(
+                    &[&["Node"][..], &FIGURES, &["Last drill"]].concat(),
+                    &totals,
+                ),
             ),
             ("Missing evidence", notes),
             (
@@ -263,7 +284,10 @@ impl AuditReport {
                     node,
                     gap.from.to_string(),
                     cells,
-                    &gap.reason,
+                    &gap.until.map_or_else(
+                        || format!("ongoing; {}", gap.reason),
+                        |_| gap.reason.clone(),
+                    ),
                 );
             }
             report

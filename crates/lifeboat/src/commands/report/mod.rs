@@ -72,6 +72,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 Ok((logbook, warnings)) => {
                     let mut audit = NodeAudit::new(&logbook, &criteria);
                     audit.caveats.extend(warnings);
+                    if audit.days.iter().all(|day| day.uploads == 0) {
+                        audit
+                            .caveats
+                            .push("no off-site upload succeeded in this period".into());
+                    }
                     (audit, None)
                 }
                 Err(error) => (
@@ -91,9 +96,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         !nodes.is_empty(),
         "no node takes backups; run `kubectl lifeboat status` to find out why"
     );
-    let complete = nodes.iter().all(|node| node.error.is_none());
+    let all_logbooks_read = nodes.iter().all(|node| node.error.is_none());
     let report = AuditReport {
-        complete,
+        all_logbooks_read,
         criteria,
         nodes,
         limits: LIMITS,
@@ -108,5 +113,5 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             output::error(&format!("{}: {error}", node.node));
         }
     }
-    Ok(exit_code::success_if(complete))
+    Ok(exit_code::success_if(all_logbooks_read))
 }
