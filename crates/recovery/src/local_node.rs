@@ -7,6 +7,7 @@ use crate::control_plane::{
     ComponentManager, ControlPlaneError, JournalFile, MemberDirs, STATE_DIR,
 };
 use crate::error::{RecoveryError, Result, error_context, problem};
+use crate::journal::new_machine::NewMachineRecord;
 use crate::journal::rollback_action::{RollbackAction, RollbackPreconditions};
 use crate::journal::{Journal, OperationStep};
 use disk::durable_file;
@@ -225,6 +226,19 @@ impl LocalNode {
         } else {
             Err(ControlPlaneError::Changed.into())
         }
+    }
+
+    /// Returns whether an unfinished restore gave this machine the name and address, where they are
+    /// specified. The command that began it can then be repeated unchanged.
+    pub fn was_installed_as(&self, name: Option<&str>, address: Option<std::net::IpAddr>) -> bool {
+        let machine = self.new_machine();
+        name.is_none_or(|name| machine.is_some_and(|machine| machine.name == name))
+            && address
+                .is_none_or(|address| machine.is_some_and(|machine| machine.address == address))
+    }
+
+    pub(crate) fn new_machine(&self) -> Option<&NewMachineRecord> {
+        self.journal.as_ref()?.new_machine.as_ref()
     }
 
     pub fn name(&self) -> &str {

@@ -279,7 +279,9 @@ impl<'n> OffsiteBackupUrl<'n> {
     }
 
     fn download_permanently(&self, key: Option<&Path>, root: &Path) -> anyhow::Result<String> {
-        durable_file::create_dir_all(root)
+        // etcd's user may have to pass through the parent directories.
+        durable_file::create_parents(root)
+            .and_then(|()| durable_file::create_dir_all(root))
             .map_err(|error| anyhow::anyhow!("cannot create {}: {error}", root.display()))?;
         let path = match self.download_to(key, root) {
             // Already downloaded, for example by a --dry-run.

@@ -176,7 +176,11 @@ fn a_destroyed_control_plane_is_restored_from_a_bucket() {
     start_pod(&nodes, "node5", "node4", "newcomer");
     for name in ["node6", "node7"] {
         add_machine(&mut nodes);
-        let join = ok(&nodes, "node5", &printed(&output, &["key=", "kubeadm"]));
+        let join = ok(
+            &nodes,
+            "node5",
+            &printed(&output, &["key=", "kubeadm token"]),
+        );
         ok(
             &nodes,
             name,
@@ -266,11 +270,13 @@ fn a_backup_with_expired_certificates_and_manual_edits_is_restored() {
     let output = ok(&nodes, "node3", &format!("{interrupted} --resume"));
     assert!(output.contains("mv /etc/kubernetes/other-manifests/kube-vip.yaml"));
     // The administrator changes their mind, and restores again.
-    ok(
+    let again = ok(
         &nodes,
         "node3",
         &format!("etcd-lifeboat cluster-restore --stand-down --yes; {restore}"),
     );
+    assert!(!again.contains("Power off these nodes"));
+    ok(&nodes, "node3", &printed(&output, &["kubectl"]));
     ok(&nodes, "node2", &printed(&output, &["sed", "systemctl"]));
     ok(&nodes, "node3", &printed(&output, &["etcd-lifeboat"]));
     start_pod(&nodes, "node3", "node2", "newcomer");

@@ -169,7 +169,13 @@ pub(crate) fn may_belong_to_cluster(node: &LocalNode, backup: &Path) -> bool {
         return true;
     };
     let record = source.record.as_ref().filter(|record| record.is_brought);
-    if record.is_some_and(|record| !has_member(&record.members, node.name(), &node.peer_urls())) {
+    let mut urls = node.peer_urls();
+    urls.extend(
+        node.new_machine()
+            .iter()
+            .flat_map(|machine| machine.old_urls.clone()),
+    );
+    if record.is_some_and(|record| !has_member(&record.members, node.name(), &urls)) {
         return false;
     }
     let Ok(of_backup) = backup_fingerprint(node, &source, false) else {

@@ -64,8 +64,12 @@ pub(crate) fn next_steps(restored: &RestoredControlPlane<'_>) -> Vec<ManualStep>
              on each worker."), Vec::new()));
     }
     steps.push(step(
-        "Reconnect each worker. It keeps the pods that are in the backup, and stops newer ones:",
+        "Run this on each worker. It keeps the pods that are in the backup, and stops newer ones:",
         on_workers,
+    ));
+    steps.push(ManualStep::new(
+        "Check that each worker is renewing its lease. Its Ready status may be from the backup:",
+        &["kubectl -n kube-node-lease get leases -o custom-columns=:metadata.name,:spec.renewTime"],
     ));
     steps.push(step(
         "Start the controllers on this machine. About six minutes later, they evict the pods of \
@@ -90,6 +94,11 @@ pub(crate) fn next_steps(restored: &RestoredControlPlane<'_>) -> Vec<ManualStep>
             &[],
         )
     });
+    steps.push(ManualStep::new(
+        "Restart operators and CSI drivers to clear their caches, and check that backups have \
+         resumed. Remove any off-site private key and bucket credentials from this machine.",
+        &[],
+    ));
     steps
 }
 

@@ -137,7 +137,12 @@ fn service_user(machine: &MachineFiles) -> Result<Option<(u32, u32)>> {
     };
     let id = |flag| run("id", &[flag, "--", user]).ok()?.trim().parse().ok();
     let ids = id("-u").zip(id("-g")).map(Some);
-    ids.ok_or_else(|| problem!("etcd.service runs as user {user}, which does not exist on this machine. Create the user first"))
+    ids.ok_or_else(|| {
+        problem!(
+            "etcd.service runs as user {user}, which does not exist on this machine. Create \
+             the user first"
+        )
+    })
 }
 
 /// Makes the services start at boot.

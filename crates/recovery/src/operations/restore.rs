@@ -349,7 +349,7 @@ fn split_brain_warning(survey: &NodeSurvey) -> String {
 }
 
 /// Returns a warning for a dedicated etcd node, where nothing waits for `--continue`.
-fn external_api_server_warning(node: &LocalNode) -> &'static str {
+pub(super) fn external_api_server_warning(node: &LocalNode) -> &'static str {
     match node.api_server_component() {
         Some(_) => "",
         None => {

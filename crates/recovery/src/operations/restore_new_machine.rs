@@ -3,6 +3,7 @@
 
 use crate::console::{Console, ConsoleMessage};
 use crate::control_plane::JournalFile;
+use crate::diagnosis::DataDirState;
 use crate::error::{RecoveryError, Result, bail, problem};
 use crate::inspect::node_and_peers::name_or_id;
 use crate::journal::new_machine::NewMachineRecord;
@@ -13,19 +14,23 @@ use crate::new_machine::machine_files::{KUBELET_KUBECONFIG, MachineFiles};
 use crate::new_machine::{kubelet, old_cluster_probe};
 use crate::operations::join_and_resume::{begin_journal, run_operation};
 use crate::operations::new_member_plan::plan_new_member;
-use crate::operations::restore::{ClusterRestoreOptions, RestoreFrom, backup_rows, warning_row};
+use crate::operations::restore::{
+    ClusterRestoreOptions, RestoreFrom, backup_rows, external_api_server_warning, warning_row,
+};
 use crate::preflight::checks::{
     check_quota, check_root, check_space_for_member, without_reassurance,
 };
+use crate::preflight::data_loss;
 use disk::durable_file;
 use etcd_client::EtcdCredentials;
 use host::local_address::{default_address, is_local_address};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use policy::metadata::is_valid_origin;
+use repository::directory::Repository;
 use restore::{
     INCARNATION_PROMPT, LATEST, ResolvedRecoveryPoint, RestoreRefusal, RestoreSource,
-    resolve_recovery_point, resolve_snapshot,
+    resolve_recovery_point, resolve_snapshot, restorable_ranges,
 };
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -60,9 +65,12 @@ impl NewMachine {
         }
         console.confirm(
             node.name(),
-            "This machine will become the only control-plane node of the restored cluster. If any \
-             of the old ones is still running behind a network partition, two clusters will act on \
-             the same workers, volumes and load balancers.",
+            &format!(
+                "This machine will become the only control-plane node of the restored cluster. If \
+                 any of the old ones is still running behind a network partition, two clusters \
+                 will act on the same workers, volumes and load balancers.{}",
+                external_api_server_warning(&node)
+            ),
         )?;
         // The location of the journal depends on this directory, so it must not appear later.
         if installation
@@ -174,6 +182,7 @@ impl NewMachine {
         warnings.extend(installation.kept().iter().map(|path| {
             format!("{path} already exists, and is used instead of the backup's version")
         }));
+        warnings.extend(newer_data_warning(plan.source(), &backup));
         let monitor = console.progress();
         plan.verify_source(&*monitor)?;
         warnings.extend(restore::point_in_time_caveats(plan.source(), &*monitor)?);
@@ -187,6 +196,14 @@ impl NewMachine {
         rows.extend(software);
         rows.extend(warnings.iter().map(|text| warning_row(text)));
         console.show(ConsoleMessage::Plan(&rows));
+        data_loss::show(
+            &node,
+            &DataDirState::Missing,
+            plan.source(),
+            point.at,
+            options.dry_run,
+            console,
+        );
         Ok((node, journal, installation))
     }
 
@@ -283,6 +300,26 @@ pub(super) fn uninstall(
          is still on this machine, and contains the cluster's keys.\n",
     );
     Ok(())
+}
+
+/// Points out newer backups and changes that were copied along with the backup.
+fn newer_data_warning(source: &RestoreSource, backup: &Path) -> Option<String> {
+    let record = source.record.as_ref().filter(|_| source.point.is_none())?;
+    let root = backup.parent()?;
+    let repository = Repository::open(root).ok()?;
+    let ranges = restorable_ranges(&repository, &repository.entries().ok()?).ok()?;
+    let revision = record.snapshot.revision;
+    let newest = ranges
+        .iter()
+        .find(|range| (range.from.revision..range.to.revision).contains(&revision))?
+        .to
+        .revision;
+    let flags = ShellCommand::fragment()
+        .option("--backup-dir", root.display())
+        .option("--at-revision", newest);
+    Some(format!(
+        "the change log has newer data than this backup; to include it, add {flags}"
+    ))
 }
 
 fn check_is_blank(node: &LocalNode, machine: &NewMachineRecord) -> Result<()> {

@@ -401,7 +401,14 @@ impl<'n> OperationRunner<'n> {
         let path = old_dir.join(CHANGES_FILE);
         let monitor = self.console.progress();
         let old_wal = old_wal.as_deref();
-        match RestoreImpact::compute(&old_dir, old_wal, &backup, Some(&path), &*monitor) {
+        match RestoreImpact::compute(
+            self.node.name(),
+            &old_dir,
+            old_wal,
+            &backup,
+            Some(&path),
+            &*monitor,
+        ) {
             Ok(changes) => {
                 self.console
                     .show(ConsoleMessage::Concerns(&changes.concerns));
@@ -472,6 +479,12 @@ impl<'n> OperationRunner<'n> {
                     "waiting for a majority of members to be restored; on each of the other \
                      nodes, run the command shown in the restore plan",
                 );
+            }
+            if !is_reported && started.elapsed() > KUBELET_REACTION_TIMEOUT {
+                is_reported = true;
+                let hint = log_hint(self.node.etcd_component().ok());
+                self.console
+                    .report(&format!("still waiting for etcd: {last_problem}. {hint}"));
             }
             if started.elapsed() > timeout {
                 let etcd = self.node.etcd_component().ok();
@@ -606,7 +619,19 @@ fn start_timeout_error(
     fallback_hint: &str,
 ) -> RecoveryError {
     let name = instance.map_or("the component", |instance| instance.component.name());
-    let log_hint = match instance.map(|instance| &instance.started_by) {
+    let log_hint = log_hint(instance);
+    let cause = instance.and_then(component_logs::last_fatal_error);
+    let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
+    problem!(
+        "{name} is still not ready after {}s: {problem}.{cause}\n{log_hint}\nAfter fixing the \
+         problem, run `etcd-lifeboat cluster-restore --resume`.\n{fallback_hint}",
+        timeout.as_secs()
+    )
+}
+
+fn log_hint(instance: Option<&InstalledComponent>) -> String {
+    let name = instance.map_or("", |instance| instance.component.name());
+    match instance.map(|instance| &instance.started_by) {
         Some(ComponentLauncher::Unit(unit)) => format!(
             "Check the logs: {}",
             ShellCommand::new("journalctl").option("-u", unit)
@@ -619,14 +644,7 @@ fn start_timeout_error(
         }
         _ => "The kubelet is not running on this node; start it with `systemctl start kubelet`"
             .into(),
-    };
-    let cause = instance.and_then(component_logs::last_fatal_error);
-    let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
-    problem!(
-        "{name} is still not ready after {}s: {problem}.{cause}\n{log_hint}\nAfter fixing the \
-         problem, run `etcd-lifeboat cluster-restore --resume`.\n{fallback_hint}",
-        timeout.as_secs()
-    )
+    }
 }
 
 fn is_pod(stopped: &StoppedComponent) -> bool {

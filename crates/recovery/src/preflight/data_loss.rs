@@ -42,7 +42,7 @@ pub(crate) fn show(
         console.report("to see which objects will change, rerun with --dry-run");
         return;
     }
-    let changes = compare(&old, wal.as_deref(), source, console);
+    let changes = compare(node, &old, wal.as_deref(), source, console);
     let text = loss_summary(since, modified_at(&database), changes.as_ref().ok());
     console.print(&text);
     match changes {
@@ -61,6 +61,7 @@ pub(crate) fn show(
 }
 
 fn compare(
+    node: &LocalNode,
     old: &Path,
     wal: Option<&Path>,
     source: &RestoreSource,
@@ -72,7 +73,7 @@ fn compare(
         Some(_) => Some(temporary_snapshot(source, &*monitor)?),
     };
     let new = later.as_ref().map_or(&source.path, |later| &later.path);
-    RestoreImpact::compute(old, wal, new, None, &*monitor)
+    RestoreImpact::compute(node.name(), old, wal, new, None, &*monitor)
 }
 
 fn modified_at(database: &Path) -> Option<Timestamp> {

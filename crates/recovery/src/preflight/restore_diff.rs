@@ -30,6 +30,7 @@ pub(crate) struct RestoreImpact {
 impl RestoreImpact {
     /// Compares the old data with a backup, and writes all changes to `file` if given.
     pub(crate) fn compute(
+        own_node: &str,
         old: &Path,
         wal: Option<&Path>,
         backup: &Path,
@@ -49,7 +50,11 @@ impl RestoreImpact {
         let mut ranked = BTreeMap::new();
         let mut observe = |key: ChangedKey| {
             let record = key.from.as_ref().or(key.to.as_ref());
-            if let (Some(object), Some(record)) = (&key.object, record) {
+            // A replacement machine is missing from the backup, but must not be powered off.
+            if let (Some(object), Some(record)) = (&key.object, record)
+                && !(matches!(object.resource.as_str(), "nodes" | "minions")
+                    && object.name == own_node)
+            {
                 review.observe(key.change, &key.key, object, record.mod_revision);
             }
             // Treat keys that are not Kubernetes objects as user data.

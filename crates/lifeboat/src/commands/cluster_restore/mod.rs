@@ -292,7 +292,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             return Ok(exit_code::SUCCESS);
         }
     };
-    if args.node_name.is_some() || args.advertise_address.is_some() {
+    if !node.was_installed_as(args.node_name.as_deref(), args.advertise_address) {
         return Err(usage_error(
             "--node-name and --advertise-address apply only to a new machine, but etcd is already \
              configured on this one",

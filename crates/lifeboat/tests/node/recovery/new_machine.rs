@@ -95,9 +95,13 @@ fn each_style_of_configuration_is_restored_once_the_old_cluster_is_gone() {
     machines.ok(NEW, "systemd-run -p DefaultDependencies=no -p Type=notify /programs/etcd --data-dir /tmp/other --auto-tls \
         --listen-client-urls https://127.0.0.11:2379 --advertise-client-urls https://127.0.0.11:2379 --listen-peer-urls http://127.0.0.1:0");
     assert!(machines.refused(NEW, FLAGS).contains(WITHOUT));
-    machines.ok(
+    let plan = machines.ok(
         NEW,
         &format!("etcd-lifeboat cluster-restore {restore} --dry-run"),
+    );
+    assert!(
+        plan.contains("You will lose all changes made since"),
+        "{plan}"
     );
     assert_eq!(files(&machines), before);
 

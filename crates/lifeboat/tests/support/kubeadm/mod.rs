@@ -293,7 +293,8 @@ impl KubeadmFixture {
 impl Drop for KubeadmFixture {
     fn drop(&mut self) {
         self.step("the end");
-        if !std::thread::panicking() {
+        // Without a control plane, kubectl would panic again and abort the cleanup.
+        if !std::thread::panicking() || self.cluster.command(Path::new("kubectl")).is_err() {
             return;
         }
         // Print the events and logs before they are deleted with the cluster.
