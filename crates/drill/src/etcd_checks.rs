@@ -1,4 +1,4 @@
-//! Checks the etcd that runs on the restored data, whoever has started it.
+//! Checks the etcd that runs on the restored data, as a child process or in a Job.
 
 use crate::report::{DrillReport, StepError, StepName, StepOutput};
 use etcd_client::{EtcdCredentials, HashKvOutcome, MemberClient};

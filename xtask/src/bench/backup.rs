@@ -257,7 +257,7 @@ pub(super) fn cluster_backup(
     command
 }
 
-/// Runs at the priority of a nightly drill. Without a `PATH`, it finds no etcd by itself.
+/// Runs at the priority of a nightly drill. An empty `PATH` disables the search for etcd.
 fn drill_command(lifeboat: &Path, disk: &Path, etcd: Option<&Path>) -> Command {
     let mut command = Command::new("nice");
     command

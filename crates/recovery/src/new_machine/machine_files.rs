@@ -269,8 +269,12 @@ impl MachineFiles {
             .iter()
             .flat_map(|group| &group.providers);
         if providers.any(|entry| entry.provider == "kms") {
-            self.warnings.push("the API server will wait for its KMS plugin, which you have to start. If the plugin \
-                 is a static pod, move its manifest to /etc/kubernetes/manifests at that point".into());
+            self.warnings.push(
+                "the API server will wait for its KMS plugin, which you have to start. If the \
+                 plugin is a static pod, move its manifest to /etc/kubernetes/manifests at that \
+                 point"
+                    .into(),
+            );
         }
         Ok(())
     }

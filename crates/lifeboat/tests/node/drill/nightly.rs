@@ -1,4 +1,4 @@
-//! Tests the drills that a backup server runs by itself.
+//! Tests the nightly drills of a backup server.
 
 use super::{Fixture, RIGHT_KEY, WRONG_KEY};
 use crate::support::node::restore::log_backup;
