@@ -10,6 +10,8 @@ pub const PAUSE: &str = "3.10.2";
 /// Increment this when the contents of a kit change, to invalidate cached kits.
 pub const REVISION: u32 = 2;
 
+/// Environment variable: the minor version that nodes run, such as `1.35`. Defaults to the newest.
+const KUBEADM_VERSION_ENV: &str = "LIFEBOAT_TEST_KUBEADM";
 /// The version of etcd in nodes for tests.
 pub const NODE_ETCD_VERSION: etcd_binaries::EtcdMinorVersion =
     etcd_binaries::EtcdMinorVersion(3, 6);
@@ -41,6 +43,22 @@ impl NodeKit {
         if let Some(missing) = super::missing_prerequisite(super::NodeFilesystem::default()) {
             crate::requirement::skip(&format!("nodes with kubelets cannot run here: {missing}"));
             return None;
+        }
+        if let Ok(version) = std::env::var(KUBEADM_VERSION_ENV) {
+            let minor = version
+                .strip_prefix("1.")
+                .and_then(|minor| minor.parse().ok());
+            let kit = minor.and_then(|minor| {
+                NodeKit::find(
+                    binaries::KubernetesMinorVersion(1, minor),
+                    NODE_ETCD_VERSION,
+                )
+            });
+            assert!(
+                kit.is_some(),
+                "no kit has been built for {KUBEADM_VERSION_ENV}={version}"
+            );
+            return kit;
         }
         let mut versions = binaries::VERSIONS.into_iter();
         let kit = versions.find_map(|version| NodeKit::find(version, NODE_ETCD_VERSION));
