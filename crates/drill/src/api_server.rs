@@ -128,7 +128,8 @@ pub fn run_worker() -> StepOutput {
     runtime()?.block_on(async {
         let api = wait_until_live(&mut server, &task.token).await?;
         let (mut listed, mut objects, mut skipped) = (0, 0, Vec::new());
-        for (group, resource) in stored_resources(&api).await? {
+        let mut unserved = Vec::new();
+        for (group, resource) in stored_resources(&api, &mut unserved).await? {
             let is_opaque = task
                 .opaque_resources
                 .iter()
@@ -155,6 +156,9 @@ pub fn run_worker() -> StepOutput {
                 "; not checked without their keys or conversion webhook: {}",
                 skipped.join(", ")
             );
+        }
+        if !unserved.is_empty() {
+            detail += &format!("; not served, so not checked: {}", unserved.join(", "));
         }
         Ok(((), detail))
     })
@@ -186,7 +190,11 @@ async fn wait_until_live(
 }
 
 /// Returns each stored resource once, with the path of its group and version.
-async fn stored_resources(api: &ApiServerClient) -> Result<Vec<(String, String)>, ApiRequestError> {
+/// An APIService can name a version that nothing serves, whose path is added to `unserved`.
+async fn stored_resources(
+    api: &ApiServerClient,
+    unserved: &mut Vec<String>,
+) -> Result<Vec<(String, String)>, ApiRequestError> {
     let (mut resources, mut custom_groups) = (Vec::new(), BTreeSet::new());
     let is = |value: &Value, field: &str| value.get(field) == Some(&Value::Bool(true));
     for_each_item(
@@ -232,7 +240,14 @@ async fn stored_resources(api: &ApiServerClient) -> Result<Vec<(String, String)>
             ("", version) => format!("/api/{version}"),
             (group, version) => format!("/apis/{group}/{version}"),
         };
-        for resource in items_at(&api.get(&path).await?, "/resources") {
+        let discovery = match api.get(&path).await {
+            Err(error) if error.status == Some(404) => {
+                unserved.push(path);
+                continue;
+            }
+            result => result?,
+        };
+        for resource in items_at(&discovery, "/resources") {
             let store = text_at(resource, "/storageVersionHash");
             if !store.is_empty() && stores.insert(store.to_string()) {
                 resources.push((path.clone(), text_at(resource, "/name").into()));
