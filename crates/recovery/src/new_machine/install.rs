@@ -62,6 +62,7 @@ impl Installation {
             };
             entries.insert(dir.clone(), entry);
         }
+        add_parents(&mut entries);
         Ok(Installation(entries))
     }
 
@@ -93,6 +94,23 @@ impl Installation {
                 .map_err(error_context(format!("cannot write {path}")))?;
         }
         Ok(())
+    }
+}
+
+/// Makes every parent directory an entry, so that resuming sets the mode of one that a crash left
+/// inaccessible. The journal's directory is the exception, because it must remain private.
+fn add_parents(entries: &mut BTreeMap<String, ArchivedEntry>) {
+    let ancestors = entries.keys().flat_map(|path| Path::new(path).ancestors());
+    let ancestors = ancestors.filter(|path| !path.ends_with(STATE_DIR));
+    for path in ancestors
+        .map(|path| path.display().to_string())
+        .collect::<Vec<_>>()
+    {
+        entries.entry(path).or_insert(ArchivedEntry {
+            content: ArchivedContent::Directory,
+            mode: 0o755,
+            owner: (0, 0),
+        });
     }
 }
 
