@@ -260,11 +260,11 @@ pub(super) fn cluster_backup(
 /// Runs at the priority of a nightly drill. An empty `PATH` disables the search for etcd.
 fn drill_command(lifeboat: &Path, disk: &Path, etcd: Option<&Path>) -> Command {
     let mut command = Command::new("nice");
+    command.args(["-n19", "env", "PATH="]).arg(lifeboat);
     command
-        .args(["-n19", "env", "PATH="])
-        .arg(lifeboat)
-        .current_dir(disk);
-    command.args(["drill", "--backup-dir=auto", "--scratch-dir=."]);
+        .args(["drill", "--backup-dir"])
+        .arg(disk.join("auto"));
+    command.arg("--scratch-dir").arg(disk);
     command.args(etcd.map(|etcd| format!("--etcd={}", etcd.display())));
     command
 }

@@ -58,8 +58,15 @@ pub(super) fn filled_server(
         if number % 50 == 49 {
             return TxnOperation::DeleteRange(key.into_bytes(), Vec::new());
         }
-        let value = number.to_le_bytes().repeat(value_bytes / 8 + 1);
-        TxnOperation::Put(key.into_bytes(), value, 0)
+        // A drill fails unless the values are objects.
+        let start = r#"{"kind":"Pod","apiVersion":"v1","padding":""#;
+        let padding =
+            format!("{number:08}").repeat(value_bytes.saturating_sub(start.len()) / 8 + 1);
+        TxnOperation::Put(
+            key.into_bytes(),
+            format!("{start}{padding}\"}}").into_bytes(),
+            0,
+        )
     };
     client.transact_many((0..changes / CHANGES_AT_ONCE).map(|batch| {
         (0..CHANGES_AT_ONCE)
