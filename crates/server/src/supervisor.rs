@@ -47,8 +47,11 @@ pub(crate) async fn run_at_low_priority<T: Send + 'static>(
     const LOWEST_PRIORITY: i32 = 19;
     let (sender, result) = tokio::sync::oneshot::channel();
     let run = move || {
-        // On Linux, this affects only the calling thread.
-        let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+        // The systemd unit has already lowered the priority, and forbids changing it.
+        if rustix::process::getpriority_process(None).is_ok_and(|nice| nice <= 0) {
+            // On Linux, this affects only the calling thread.
+            let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+        }
         let _ = sender.send(work());
     };
     std::thread::Builder::new().spawn(run).ok()?;

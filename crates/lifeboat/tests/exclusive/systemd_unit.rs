@@ -132,8 +132,9 @@ fn a_server_makes_no_system_call_that_the_unit_forbids() {
     let server = TestEtcd::start(&binaries);
     let trace = dir.path().join("trace");
     let traced = |command: &mut Command| {
-        let mut strace = Command::new("strace");
+        let mut strace = Command::new("nice");
         strace
+            .args(["-n", &settings("Nice")[0], "strace"])
             .args(["-f", "-qq", "-o", text(&trace)])
             .arg(command.get_program())
             .args(command.get_args());
