@@ -47,6 +47,7 @@ impl Installation {
         let member = &machine.control_plane.member;
         for dir in std::iter::once(&member.data_dir).chain(&member.wal_dir) {
             if let (Some((uid, gid)), Ok(found)) = (user, Path::new(dir).metadata())
+                && !machine.record.created.contains(dir)
                 && uid != 0
                 && found.uid() != uid
             {

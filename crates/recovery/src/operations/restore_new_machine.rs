@@ -98,7 +98,9 @@ impl NewMachine {
         };
         let mut file = JournalFile::for_node(Path::new("/"));
         file.lock(Some(&journal))?;
-        let machine = MachineFiles::derive(Path::new(backup), &record.name, record.address)?;
+        let mut machine = MachineFiles::derive(Path::new(backup), &record.name, record.address)?;
+        // These paths may be half-written, so their current state must not be checked.
+        machine.record.created.clone_from(&record.created);
         install_and_run(
             self.node(&machine),
             file,

@@ -132,16 +132,18 @@ fn each_style_of_configuration_is_restored_once_the_old_cluster_is_gone() {
     }
 }
 
-#[test]
+#[rstest::rstest]
 #[ignore = "takes several minutes"]
-fn a_restore_that_is_killed_at_any_step_is_rolled_back_or_resumed() {
+fn a_restore_that_is_killed_at_any_step_is_rolled_back_or_resumed(
+    #[values(1, 2, 3, 4)] first: usize,
+) {
     let Some(mut machines) = start() else {
         return;
     };
     (1..NEW).for_each(|number| machines.lose_power(number));
     let command = "etcd-lifeboat cluster-restore --yes";
     let restore = format!("{command} {FLAGS} {WITHOUT}");
-    for step in 1.. {
+    for step in (first..).step_by(4) {
         provision(&mut machines, 2);
         provide_ca_key(&machines);
         let before = files(&machines);
