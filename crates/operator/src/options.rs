@@ -121,7 +121,7 @@ mod tests {
     fn parses_controller_manager_syntax() {
         let enabled = |list| EnabledControllers::parse(list).map(|enabled| enabled.0);
         assert_eq!(enabled("*"), Ok(EnabledControllers::all().0));
-        assert_eq!(enabled("*,-freshness").map(|enabled| enabled.len()), Ok(5));
+        assert_eq!(enabled("*,-freshness").map(|enabled| enabled.len()), Ok(6));
         assert_eq!(
             enabled("backup, backup-removal").map(|enabled| enabled.len()),
             Ok(2)
