@@ -41,13 +41,11 @@ pub(super) fn start(unit: &str) -> Result<(), ControlPlaneError> {
 
 pub(crate) fn unblock(unit: &str) -> Result<(), ControlPlaneError> {
     let path = drop_in(unit);
-    if is_blocked(unit) {
-        durable_file::remove_file(&path).map_err(ControlPlaneError::io("remove", &path))?;
+    if let Some(dir) = path.parent().filter(|dir| dir.exists()) {
+        // This includes a drop-in that a crash left half-written.
+        durable_file::remove_replaced(&path).map_err(ControlPlaneError::io("remove", &path))?;
         // The directory is removed only if it has no other drop-ins.
-        if let Some(dir) = path.parent() {
-            durable_file::sync_dir(dir).map_err(ControlPlaneError::io("sync", dir))?;
-            let _ = std::fs::remove_dir(dir);
-        }
+        let _ = std::fs::remove_dir(dir);
     }
     systemctl(&["daemon-reload"])?;
     Ok(())
