@@ -439,3 +439,119 @@ tests:
           - {labels: '{alertname="EtcdLifeboatBackupStale"}', value: 1}
           - {labels: '{alertname="EtcdLifeboatDown"}', value: 1}
           - {labels: '{alertname="EtcdLifeboatOtherEtcdStale"}', value: 1}
+
+  - name: continuous backup is judged by the best node of each cluster
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_enabled{instance="node-1",cluster="a"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="a",location="offsite"}', values: '0+60x10 600x18 1800+60x10'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-1",cluster="a"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="a",location="local"}', values: '0+60x40'}
+      - {series: 'etcd_lifeboat_enabled{instance="node-2",cluster="a"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-2",cluster="a",location="offsite"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-2",cluster="a"}', values: '0x40'}
+      - {series: 'etcd_lifeboat_enabled{instance="node-1",cluster="b"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="b",location="offsite"}', values: '0+60x40'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-1",cluster="b"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: EtcdLifeboatContinuousBackupBehind}
+      - eval_time: 21m
+        alertname: EtcdLifeboatContinuousBackupBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations: &behind
+              summary: Continuous off-site backup of etcd is more than 5 minutes behind
+              description: >-
+                No node has reported a recent off-site recovery point. Check that etcd has quorum
+                and that the backup server on the leader's node is running, and then check its logs.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatcontinuousbackupbehind
+      - {eval_time: 30m, alertname: EtcdLifeboatContinuousBackupBehind}
+
+  - name: continuous backup is behind when the leader's server is gone, until another takes over
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_enabled{instance="node-1",cluster="a"}', values: '1x10 stale'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="a",location="offsite"}', values: '0+60x10 stale'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-1",cluster="a"}', values: '1x10 stale'}
+      - {series: 'etcd_lifeboat_enabled{instance="node-2",cluster="a"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-2",cluster="a",location="offsite"}', values: '1x29 1800+60x10'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-2",cluster="a"}', values: '0x29 1x10'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: EtcdLifeboatContinuousBackupBehind}
+      - eval_time: 21m
+        alertname: EtcdLifeboatContinuousBackupBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations: *behind
+      - {eval_time: 30m, alertname: EtcdLifeboatContinuousBackupBehind}
+
+  - name: continuous backup is behind when the only server is gone
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_enabled{instance="node-1",cluster="a"}', values: '1x10 stale'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="a",location="offsite"}', values: '0+60x10 stale'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-1",cluster="a"}', values: '1x10 stale'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: EtcdLifeboatContinuousBackupBehind}
+      - eval_time: 21m
+        alertname: EtcdLifeboatContinuousBackupBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations: *behind
+      - eval_time: 120m
+        alertname: EtcdLifeboatContinuousBackupBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations: *behind
+
+  - name: an unknown off-site recovery point counts as behind
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_enabled{instance="node-1",cluster="a"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="a",location="offsite"}', values: '0x40'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-1",cluster="a"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: EtcdLifeboatContinuousBackupBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations: *behind
+
+  - name: an old off-site recovery point is expected without continuous backup
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_enabled{instance="node-1",cluster="a"}', values: '1x40'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="a",location="offsite"}', values: '1x40'}
+      # This server has continuous backup turned off, and later goes down.
+      - {series: 'etcd_lifeboat_enabled{instance="node-1",cluster="b"}', values: '1x26 stale'}
+      - {series: 'etcd_lifeboat_recovery_point_timestamp_seconds{instance="node-1",cluster="b",location="offsite"}', values: '0+60x10 1x15 stale'}
+      - {series: 'etcd_lifeboat_offsite_changes_uploading{instance="node-1",cluster="b"}', values: '1x10 stale'}
+    alert_rule_test:
+      - {eval_time: 25m, alertname: EtcdLifeboatContinuousBackupBehind}
+      - {eval_time: 40m, alertname: EtcdLifeboatContinuousBackupBehind}
+
+  - name: heartbeat failures alert only if they persist
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_heartbeats_total{instance="node-1",outcome="failure"}', values: '0x10 1+1x19 20x10'}
+      - {series: 'etcd_lifeboat_heartbeats_total{instance="node-1",outcome="success"}', values: '0+1x10 10x19 11+1x10'}
+      # This node fails once, and then stops sending because it is no longer the leader.
+      - {series: 'etcd_lifeboat_heartbeats_total{instance="node-2",outcome="failure"}', values: '0x14 1x25'}
+      - {series: 'etcd_lifeboat_heartbeats_total{instance="node-2",outcome="success"}', values: '0x40'}
+      # Some of this node's requests succeed.
+      - {series: 'etcd_lifeboat_heartbeats_total{instance="node-3",outcome="failure"}', values: '0+0.5x40'}
+      - {series: 'etcd_lifeboat_heartbeats_total{instance="node-3",outcome="success"}', values: '0+0.5x40'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: EtcdLifeboatHeartbeatFailing}
+      - eval_time: 20m
+        alertname: EtcdLifeboatHeartbeatFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: node-1, outcome: failure}
+            exp_annotations:
+              summary: Heartbeat requests from node-1 are failing
+              description: >-
+                Requests to HEARTBEAT_URL are failing, so the external monitoring service may report
+                an outage. Check the etcd-lifeboat logs on the node for the cause. Backups are not
+                affected.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatheartbeatfailing
+      - {eval_time: 32m, alertname: EtcdLifeboatHeartbeatFailing}

@@ -95,6 +95,40 @@ groups:
             At least two scheduled uploads were missed. Check the etcd-lifeboat logs on the node for
             the cause. Local backups are not affected.
           runbook_url: docs/runbooks/alerts.md#etcdlifeboatcopiesstale
+      # 1 if the server has continuous backup enabled, and 0 if it does not.
+      - record: instance:etcd_lifeboat_offsite_changes_uploading:present
+        expr: >-
+          group by (cluster, instance) (etcd_lifeboat_offsite_changes_uploading)
+          or 0 * group by (cluster, instance) (etcd_lifeboat_enabled)
+      # Normally only the leader's node uploads changes, so the best node counts. The last known
+      # values keep the alert working when a server is gone. An unknown recovery point is 0.
+      - alert: EtcdLifeboatContinuousBackupBehind
+        expr: >-
+          time() - max by (cluster) (last_over_time(etcd_lifeboat_recovery_point_timestamp_seconds{location="offsite"}[1d])) > 300
+          and max by (cluster) (last_over_time(instance:etcd_lifeboat_offsite_changes_uploading:present[1d])) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Continuous off-site backup of etcd is more than 5 minutes behind
+          description: >-
+            No node has reported a recent off-site recovery point. Check that etcd has quorum and
+            that the backup server on the leader's node is running, and then check its logs.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatcontinuousbackupbehind
+      - alert: EtcdLifeboatHeartbeatFailing
+        expr: >-
+          increase(etcd_lifeboat_heartbeats_total{outcome="failure"}[4m]) > 0
+          unless ignoring (outcome) increase(etcd_lifeboat_heartbeats_total{outcome="success"}[4m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Heartbeat requests from {{ $labels.instance }} are failing
+          description: >-
+            Requests to HEARTBEAT_URL are failing, so the external monitoring service may report an
+            outage. Check the etcd-lifeboat logs on the node for the cause. Backups are not
+            affected.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatheartbeatfailing
       - alert: EtcdLifeboatBackupFailing
         expr: etcd_lifeboat_consecutive_failures >= 3
         for: 1m
