@@ -4,3 +4,4 @@
 #[cfg(feature = "kubernetes")]
 pub mod cluster;
 pub mod plan;
+pub mod requested_objects;

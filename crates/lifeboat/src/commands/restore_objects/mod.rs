@@ -13,13 +13,13 @@ pub(crate) use args::Args;
 use args::OverwriteMode;
 use object_restore::cluster::{self, DynamicClient, RestorePlanRequest, ValidatedRestorePlan};
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, gitops_warnings};
+use object_restore::requested_objects::{
+    is_partial_selection, missing_names, named_volumes, selected_namespace,
+};
 use plan_output::{print_event, qualified_name};
 use queries::remote::command;
 use queries::{GetQuery, PointInTime};
-use selection::{
-    is_partial_selection, missing_names, named_volumes, selected_namespace, split_by_name,
-    with_dependencies,
-};
+use selection::{split_by_name, with_dependencies};
 use server_history::{FetchedObjects, ServerHistory};
 use std::path::Path;
 use text::display::with_causes;
@@ -63,7 +63,7 @@ async fn read_past_objects(
             Ok(lines) => {
                 let mut response = FetchedObjects::from_lines(lines);
                 // Read the claims as of this response, because they may have been deleted later.
-                if is_partial_selection(selector) {
+                if is_partial_selection(&selector.what) {
                     cluster::add_custom_resource_data(
                         history,
                         &mut response.objects,
@@ -95,7 +95,7 @@ async fn restore(
 ) -> anyhow::Result<u8> {
     let target_namespace = with_dependencies(&args.objects)?.namespace;
     let target_namespace = target_namespace.unwrap_or_else(|| namespace.into());
-    if !is_partial_selection(&args.objects) {
+    if !is_partial_selection(&args.objects.what) {
         // The query can take minutes, and a deleted namespace's volumes would be gone by then.
         cluster::retain_namespace_volumes(api, &target_namespace, args.yes, &print_event).await?;
     }
@@ -112,7 +112,7 @@ async fn restore(
         ),
         read => read?,
     };
-    let missing = missing_names(&args.objects, &past.objects);
+    let missing = missing_names(&args.objects.what, &past.objects);
     if !missing.is_empty() && past.problems.is_empty() {
         let missing = missing.join(", ");
         past.problems
@@ -123,9 +123,9 @@ async fn restore(
         overwrite_all: args.overwrite == Some(OverwriteMode::All),
         include: args.include.clone(),
         with_status: args.with_status,
-        volumes: named_volumes(&args.objects),
+        volumes: named_volumes(&args.objects.what),
     };
-    let whole_namespace = selected_namespace(&args.objects);
+    let whole_namespace = selected_namespace(&args.objects.what);
     let options = RestorePlanRequest {
         restore: restore_options,
         at: past.at,
@@ -176,7 +176,7 @@ async fn restore(
     if let Some(emptied) = emptied {
         output::note(&emptied.to_string());
     }
-    if args.overwrite.is_some() && !is_partial_selection(&args.objects) {
+    if args.overwrite.is_some() && !is_partial_selection(&args.objects.what) {
         output::note("objects created after the recovery point will not be deleted");
     }
     let applications = cluster::argo_applications(api, &print_event).await;

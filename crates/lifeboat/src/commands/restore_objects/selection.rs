@@ -1,14 +1,8 @@
 //! Converts the user's selection of objects into queries for the backup servers.
 
 use crate::commands::objects::selector_args::ObjectSelectorArgs;
-use kubernetes_objects::object_selection::{ALL, ResourceArg, VOLUMES, parse_resource_args};
-use serde_json::Value;
-
-const NAMESPACES: [&str; 3] = ["namespace", "namespaces", "ns"];
-
-fn is_namespace(arg: &ResourceArg) -> bool {
-    NAMESPACES.contains(&arg.kind.to_lowercase().as_str())
-}
+use kubernetes_objects::object_selection::{ALL, VOLUMES, parse_resource_args};
+use object_restore::requested_objects::is_namespace;
 
 /// Expands a selection: a namespace includes its contents, and claims need their volumes.
 pub(super) fn with_dependencies(args: &ObjectSelectorArgs) -> anyhow::Result<ObjectSelectorArgs> {
@@ -48,26 +42,6 @@ pub(super) fn with_dependencies(args: &ObjectSelectorArgs) -> anyhow::Result<Obj
     })
 }
 
-pub(super) fn selected_namespace(args: &ObjectSelectorArgs) -> Option<String> {
-    let mut all = parse_resource_args(&args.what).ok()?.into_iter();
-    all.find(is_namespace)?.name
-}
-
-/// Returns whether the selection names kinds or objects rather than a whole namespace.
-pub(super) fn is_partial_selection(args: &ObjectSelectorArgs) -> bool {
-    let all = parse_resource_args(&args.what).unwrap_or_default();
-    let is_wide = |arg: &ResourceArg| arg.kind == ALL || is_namespace(arg);
-    !all.iter().any(is_wide)
-}
-
-pub(super) fn named_volumes(args: &ObjectSelectorArgs) -> Vec<String> {
-    const KINDS: [&str; 3] = ["pv", "persistentvolume", "persistentvolumes"];
-    let all = parse_resource_args(&args.what).unwrap_or_default();
-    let is_volume = |arg: &ResourceArg| KINDS.contains(&arg.kind.to_lowercase().as_str());
-    let volumes = all.into_iter().filter(is_volume);
-    volumes.filter_map(|arg| arg.name).collect()
-}
-
 /// Splits a selection of several named objects into one query per object.
 pub(super) fn split_by_name(args: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs> {
     let all = parse_resource_args(&args.what).unwrap_or_default();
@@ -81,22 +55,9 @@ pub(super) fn split_by_name(args: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs
     selectors.collect()
 }
 
-pub(super) fn missing_names(args: &ObjectSelectorArgs, past: &[Value]) -> Vec<String> {
-    let all = parse_resource_args(&args.what).unwrap_or_default();
-    let missing = all.into_iter().filter_map(|arg| {
-        let name = arg.name?;
-        let exists = past
-            .iter()
-            .any(|object| object.pointer("/metadata/name") == Some(&Value::from(name.as_str())));
-        (!exists).then(|| format!("{}/{name}", arg.kind))
-    });
-    missing.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn which(resources: &[&str]) -> ObjectSelectorArgs {
         ObjectSelectorArgs {
@@ -105,14 +66,6 @@ mod tests {
             all_namespaces: false,
             selector: None,
         }
-    }
-
-    #[test]
-    fn namespace_is_recognized_in_any_case() {
-        for namespace in ["ns/shop", "namespace/shop", "Namespace/shop"] {
-            assert!(!is_partial_selection(&which(&[namespace])), "{namespace}");
-        }
-        assert!(is_partial_selection(&which(&["Secret/db"])));
     }
 
     #[test]
@@ -144,15 +97,5 @@ mod tests {
         for wrong in [&["cm/"][..], &["ns/a", "ns/b"], &["ns/a", "cm/b"]] {
             assert!(with_dependencies(&which(wrong)).is_err(), "{wrong:?}");
         }
-    }
-
-    #[test]
-    fn nonexistent_name_is_reported() {
-        let past = [json!({"metadata": {"name": "web"}})];
-        assert_eq!(
-            missing_names(&which(&["cm", "web", "typo"]), &past),
-            ["cm/typo"]
-        );
-        assert!(missing_names(&which(&["all"]), &[]).is_empty());
     }
 }
