@@ -24,7 +24,12 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             "--test",
             "integration",
         ])
-        .args(["--", "--nocapture", "simulation::random_histories"])
+        .args([
+            "--",
+            "--nocapture",
+            "simulation::random_histories",
+            "simulation::changes::random",
+        ])
         .env("LIFEBOAT_TEST_SEEDS", args.seeds.to_string())
         .env("LIFEBOAT_TEST_FIRST_SEED", args.first.to_string());
     run_command(&mut tests)

@@ -8,7 +8,9 @@ use std::ops::Range;
 
 /// Merging needs a block of each segment in memory.
 const MAX_MERGED: usize = 12;
-/// A watch produces one segment a minute, so this period fills exactly one merge.
+/// Continuous off-site backup usually closes a segment every ten seconds, or slightly less often.
+const SHORTEST_PERIOD_S: i64 = MAX_MERGED as i64 * 10;
+/// Otherwise a watch produces one segment a minute, so this period fills exactly one merge.
 const SHORT_PERIOD_S: i64 = MAX_MERGED as i64 * 60;
 /// Backups alone produce up to three segments per short period, too few to be worth recompressing.
 const MIN_MERGED_EARLY: usize = 4;
@@ -60,13 +62,14 @@ pub struct SegmentMergePlan {
     pub is_thinning: bool,
 }
 
-/// Returns the next merge: first within a finished 12-minute period, then an hour, then a day.
+/// Returns the next merge: within finished periods of 2 minutes, 12 minutes, an hour, then a day.
 /// `stored` must be sorted. A merged segment is at most `max_bytes`, so that removing one never
 /// removes all history.
 #[must_use]
 pub fn next_merge(stored: &[SegmentFileInfo], max_bytes: u64) -> Option<SegmentMergePlan> {
     let newest = stored.last()?.name.until.as_second();
     let levels = [
+        (SHORTEST_PERIOD_S, MAX_MERGED - 2, false),
         (SHORT_PERIOD_S, MIN_MERGED_EARLY, false),
         (HOUR_S, 2, false),
         (DAY_S, 2, true),

@@ -5,6 +5,7 @@
 //! implements the format (see `docs/reference/backup-format.md`); callers open the files.
 
 mod change_batch;
+mod checkpoint;
 pub mod compaction;
 mod database_ingest;
 mod disk_budget;
@@ -26,6 +27,7 @@ mod watch_ingest;
 mod windowed_segment_reader;
 
 pub use change_batch::SegmentWriteOptions;
+pub use checkpoint::Checkpoint;
 pub use database_ingest::IngestStart;
 pub use disk_budget::{RollingDiskBudget, budget_for_free_space};
 pub use key_history::{KeyVersion, LogHistory, LoggedKeyState};
@@ -36,7 +38,7 @@ pub use revision_time_index::RevisionTimeBounds;
 pub use roll_forward_changes::{RollForwardChanges, RollForwardError};
 pub use same_incarnation::is_same_incarnation;
 pub use segment_header::{LastRecordChecksum, RaftProgress, SegmentHeader, TimestampedRevision};
-pub use segment_merge::{MergeError, MultiSegmentCursor, MultiSegmentError, merge};
+pub use segment_merge::{MergeError, MultiSegmentCursor, MultiSegmentError, merge, merge_tail};
 pub use segment_name::{IncarnationId, ParseSegmentNameError, SegmentName, covered_until};
 pub use segment_reader::{Segment, SegmentCursor, SegmentError};
 pub use segment_writer::SegmentWriter;

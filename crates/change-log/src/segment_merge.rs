@@ -1,6 +1,7 @@
 //! Reads several segments as one ordered stream of records, and merges them into a new segment.
 
-use crate::record::{LogRecord, has_any_prefix};
+use crate::LogPosition;
+use crate::record::{LogRecord, PendingRecord, has_any_prefix};
 use crate::segment_header::{SegmentHeader, TimestampedRevision};
 use crate::segment_reader::{Segment, SegmentError};
 use crate::segment_writer::SegmentWriter;
@@ -143,7 +144,41 @@ pub fn merge(
     level: i32,
     out: &mut dyn Write,
 ) -> Result<SegmentHeader, MergeError> {
+    let header = merged_header(segments).ok_or(MergeError::NotContiguous)?;
+    write_merged(segments, header, None, omitted, level, out)
+}
+
+/// Like [`merge`], but the result has only the changes that follow `after`, and belongs to the
+/// incarnation with the given number. Each log numbers its incarnations independently.
+pub fn merge_tail(
+    segments: &[Segment<'_>],
+    (incarnation, after): (u64, LogPosition),
+    omitted: &[&str],
+    level: i32,
+    out: &mut dyn Write,
+) -> Result<SegmentHeader, MergeError> {
     let mut header = merged_header(segments).ok_or(MergeError::NotContiguous)?;
+    let name = header
+        .name()
+        .filter(|name| (name.after..name.to).contains(&after));
+    if name.ok_or(MergeError::NotContiguous)?.after < after {
+        let revisions = header.marks.iter().map(|mark| mark.revision);
+        let first = revisions.filter(|revision| *revision <= after.main()).max();
+        header.marks.retain(|mark| Some(mark.revision) >= first);
+        header.after = after.to_string();
+    }
+    header.incarnation = incarnation;
+    write_merged(segments, header, Some(after), omitted, level, out)
+}
+
+fn write_merged(
+    segments: &[Segment<'_>],
+    mut header: SegmentHeader,
+    after: Option<LogPosition>,
+    omitted: &[&str],
+    level: i32,
+    out: &mut dyn Write,
+) -> Result<SegmentHeader, MergeError> {
     for prefix in omitted {
         if !header.left_out.iter().any(|known| known == prefix) {
             header.left_out.push((*prefix).to_string());
@@ -152,10 +187,23 @@ pub fn merge(
 
     let mut writer = SegmentWriter::new(out, level)?;
     let mut merged = MultiSegmentCursor::new(segments.iter(), b"")?;
+    // A segment also holds the record that each key's first change replaced.
+    let mut replaced: Option<PendingRecord> = None;
     while let Some((record, _)) = merged.next()? {
-        if !has_any_prefix(record.key, omitted) {
-            writer.push(&record)?;
+        if has_any_prefix(record.key, omitted) {
+            continue;
         }
+        if after.is_some_and(|after| after.includes(record.revision)) {
+            replaced = Some(PendingRecord::new(&record));
+            continue;
+        }
+        if let Some(replaced) = replaced
+            .take()
+            .filter(|old| old.key == record.key && record.has_predecessor())
+        {
+            writer.push(&replaced.record())?;
+        }
+        writer.push(&record)?;
     }
     let used = writer.leases();
     header.leases.retain(|lease, _| used.contains(lease));
@@ -204,7 +252,7 @@ mod tests {
         let mut file = Vec::new();
         let mut writer = SegmentWriter::new(&mut file, 1).unwrap();
         for ((key, main), bytes) in records {
-            let stored = key_value(key.as_bytes(), 1, *main, 1, &vec![7; *bytes], 0);
+            let stored = key_value(key.as_bytes(), 1, *main, *main, &vec![7; *bytes], 0);
             let revision = Revision {
                 main: *main,
                 sub: 0,
@@ -242,6 +290,25 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn a_tail_has_the_later_changes_and_what_they_replaced(all in records(), after in 0..4i64) {
+            let (mut file, start) = (Vec::new(), (5, LogPosition::end_of(after)));
+            let header = merge_tail(&[segment(&all)], start, &[], 1, &mut file).unwrap();
+            let name = header.name().unwrap();
+            prop_assert_eq!((name.incarnation.number, name.after), start);
+            let tail = Segment::open(&name, Box::new(file)).unwrap();
+            let mut actual = tail.records(b"").unwrap();
+            let mut all = all.into_keys().peekable();
+            while let Some((key, main)) = all.next() {
+                if main > after || all.peek().is_some_and(|next| next.0 == key && next.1 > after) {
+                    let record = actual.current().unwrap();
+                    prop_assert_eq!((record.key, record.revision.main), (key.as_bytes(), main));
+                    actual.advance().unwrap();
+                }
+            }
+            prop_assert!(actual.current().is_none());
+        }
 
         #[test]
         fn each_record_comes_once_in_order_with_any_budget(

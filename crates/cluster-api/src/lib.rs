@@ -12,5 +12,6 @@ pub mod conditions;
 pub mod drill_status;
 pub mod freshness;
 pub mod offsite_target;
+pub mod recovery_point_status;
 pub mod resources;
 pub mod validation;

@@ -53,6 +53,11 @@ pub struct OffsiteTargetSpec {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 64))]
     pub time_zone: String,
+    /// The interval at which the change log is uploaded, from 1s to 60s. Setting it enables
+    /// continuous off-site backup; 10s is recommended. By default, only backups are uploaded.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(regex(pattern = "^(([1-9]|[1-5][0-9]|60)s|1m)?$"))]
+    pub changes: String,
     /// The retention policy for off-site backups. If keep is omitted, 48 hourly, 14 daily, 8 weekly
     /// and 12 monthly backups are retained. If keep is set, omitted fields default to 0, and at
     /// least one field must be greater than 0.

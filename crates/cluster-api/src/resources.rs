@@ -12,6 +12,7 @@
 use crate::api_group::{ApiGroup, DynamicGroupResource};
 use crate::drill_status::DrillStatus;
 use crate::offsite_target::OffsiteTarget;
+use crate::recovery_point_status::RecoveryPointStatus;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
 };
@@ -300,6 +301,9 @@ pub struct NodeBackupStatus {
     /// are turned off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillStatus>,
+    /// The measured recovery points, on the node and off-site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery_point: Option<RecoveryPointStatus>,
     /// The result of the pre-upgrade check for the next Kubernetes minor release. It is omitted
     /// until the check has run.
     #[serde(skip_serializing_if = "Option::is_none")]

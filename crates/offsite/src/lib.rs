@@ -6,6 +6,7 @@
 
 pub mod bucket;
 pub mod catalog;
+pub mod changes;
 pub mod decryption_test_record;
 pub mod download;
 pub mod encryption;

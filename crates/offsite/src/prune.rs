@@ -1,10 +1,15 @@
 //! Deletes expired objects. Nodes never prune, so that a compromised node cannot erase backups.
 
+use crate::catalog::Catalog;
 use crate::catalog::backups::{OffsiteListing, latest_trusted_time};
 use crate::catalog::filter::{OffsiteFilter, list_clusters, list_manifests};
 use crate::catalog::prune_rules::{RequiredPacks, is_past_grace};
 use crate::catalog::restorability::load_pack_references;
-use crate::format::{OffsiteObjectKey, ROOT, RetentionClass, SidecarObjectKind, UploadLineage};
+use crate::changes::{list_parts, retention::prunable_bundles};
+use crate::format::{
+    BundleKind, OffsiteObjectKey, ROOT, RetentionClass, SidecarObjectKind, UploadLineage,
+    UploadLineageId,
+};
 use crate::select::load_catalog::build_catalog;
 use crate::store::{Store, StoreError, StoredObject};
 use jiff::{SignedDuration, Timestamp};
@@ -241,6 +246,51 @@ fn prune_cluster(
                 }
             }
         }
+    }
+    let selected: BTreeSet<_> = keys.iter().map(|key| key.lineage.id).collect();
+    let is_filtered = whose.node.is_some() || whose.lineage.is_some();
+    prune_changes(
+        store,
+        (cluster, &catalog),
+        is_filtered.then_some(&selected),
+        (forget, dry_run),
+        now,
+        pruned,
+    )
+}
+
+/// Deletes expired changes: all, or those of some lineages.
+fn prune_changes(
+    store: &dyn Store,
+    (cluster, catalog): (u64, &Catalog),
+    lineages: Option<&BTreeSet<UploadLineageId>>,
+    (forget, dry_run): (bool, bool),
+    now: Timestamp,
+    pruned: &mut OffsitePruneReport,
+) -> Result<(), StoreError> {
+    let mut parts = list_parts(store, cluster, &BundleKind::ALL, Timestamp::MIN)?;
+    let bundles: Vec<_> = parts.iter().map(|((bundle, _), _)| *bundle).collect();
+    let prunable = prunable_bundles(catalog, &bundles, forget, now);
+    parts.retain(|((bundle, _), _)| lineages.is_none_or(|ids| ids.contains(&bundle.chain.lineage)));
+    pruned.kept += parts.len() as u64;
+    parts.retain(|((bundle, _), _)| prunable.contains(bundle));
+    // Objects that a policy still protects come last.
+    parts.sort_by_key(|(_, object)| object.written_at);
+    let mut failures = 0;
+    for (_, object) in parts {
+        if let Some(Err(error)) = (!dry_run).then(|| store.remove(&object.name)) {
+            pruned.add_refusal(1, error);
+            failures += 1;
+            if failures >= MAX_CONSECUTIVE_FAILURES {
+                break;
+            }
+            continue;
+        }
+        failures = 0;
+        pruned.keeps_versions |= !dry_run && store.last_version().is_some();
+        pruned.kept -= 1;
+        pruned.removed += 1;
+        pruned.removed_bytes += object.bytes;
     }
     Ok(())
 }

@@ -15,6 +15,13 @@ pub enum UploadError {
     Open(#[from] FileOpenError),
     #[error(transparent)]
     Locked(#[from] RepositoryError),
+    #[error(transparent)]
+    ChangeLog(#[from] repository::change_log::ChangeLogError),
+    #[error("cannot prepare the changes in {dir} for upload: {source}")]
+    Bundle {
+        dir: PathBuf,
+        source: change_log::MergeError,
+    },
     #[error("cannot read backup {name}: {problem}")]
     Backup { name: String, problem: String },
     #[error("cannot write the upload state in {dir}: {source}")]

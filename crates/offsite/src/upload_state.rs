@@ -167,6 +167,12 @@ pub(crate) struct UploadState {
     /// The last upload from this disk. Unlike `last`, it carries over to a new lineage.
     #[serde(default)]
     pub(crate) labeled: Option<LabeledUpload>,
+    /// The names of the API server's encryption keys that the last upload contains.
+    #[serde(default)]
+    pub(crate) encryption_keys: Vec<String>,
+    /// The public signing key. Readers expect a lineage's changes and manifests to share one.
+    #[serde(default)]
+    pub(crate) signer: Option<String>,
 }
 
 impl UploadState {
@@ -218,6 +224,10 @@ impl UploadState {
         self.cluster == cluster && self.node == node && self.recipients == recipients
     }
 
+    pub(crate) fn has_signer(&self, signer: &str) -> bool {
+        self.signer.as_deref().is_none_or(|own| own == signer)
+    }
+
     pub(crate) fn hash_key(&self) -> Option<UnitHashKey> {
         crate::format::from_hex(&self.hash_key).map(UnitHashKey)
     }
@@ -249,6 +259,13 @@ impl UploadState {
                 },
             })
         })
+    }
+
+    /// Returns the last upload of this lineage, unless it is known to be lost.
+    pub(crate) fn last_intact(&self) -> Option<LabeledUpload> {
+        let last = self.last.as_ref()?;
+        let is_lost = |copy: &TrackedBackup| copy.manifest == last.manifest && copy.lost.is_some();
+        self.ancestor().filter(|_| !self.copies.iter().any(is_lost))
     }
 
     /// Records that a manifest was written.

@@ -35,7 +35,8 @@ pub enum QueryError {
     #[error("{0}")]
     UnknownUpgrade(upgrade_check::KubernetesVersionError),
     #[error(
-        "--at cannot be used with --from: a backup or snapshot captures only one point in time"
+        "--at cannot be used with --from: a backup or snapshot captures only one point in time, \
+         unless it is an off-site URL with uploaded changes"
     )]
     TimeInSnapshot,
     #[error(

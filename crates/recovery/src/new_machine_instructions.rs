@@ -88,7 +88,9 @@ fn restore_instructions(
             lines.extend(format_numbered(&steps));
             return Ok(lines);
         }
-        None if requested.is_none() => command.literal("s3://BUCKET/PREFIX --offsite-key KEY-FILE"),
+        None if requested.is_none() => {
+            command.literal("s3://BUCKET/PREFIX --newest --offsite-key KEY-FILE")
+        }
         _ => {
             return Ok(vec![
                 "The backup has no control-plane files from which to set up this machine.".into(),

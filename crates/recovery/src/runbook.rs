@@ -129,7 +129,7 @@ fn backups_section(inputs: &RunbookInputs) -> String {
             .arg(url)
             .literal("latest")
             .option("--node", node)
-            .flag("--offsite-key backup.key --to /var/lib/etcd-auto-backup")
+            .flag("--offsite-key backup.key --to /var/lib/etcd-auto-backup --newest")
             .to_string()
     });
     let commands: Vec<_> = commands.collect();

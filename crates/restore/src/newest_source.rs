@@ -60,13 +60,22 @@ pub fn select_source(
         (backup, _) => root.join(backup.unwrap_or_default()),
     };
     let point = match (&chosen.source, chosen.revision) {
-        (RecoveryOptionSource::BackupAndChangeLog { history, .. }, Some(revision)) => {
-            Some(PointInTimeRevision {
-                repository: root.into(),
-                incarnation: *history,
-                revision,
-            })
-        }
+        (
+            RecoveryOptionSource::BackupAndChangeLog {
+                history,
+                is_downloaded,
+                ..
+            },
+            Some(revision),
+        ) => Some(PointInTimeRevision {
+            repository: if *is_downloaded {
+                path.clone()
+            } else {
+                root.into()
+            },
+            incarnation: *history,
+            revision,
+        }),
         _ => None,
     };
     Ok(Some(NewestRestoreSource {

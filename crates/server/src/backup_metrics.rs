@@ -42,6 +42,10 @@ impl Collector for ServerStatus {
         self.drills.encode(&mut out)?;
         self.encode_other_etcds(&mut out)?;
         self.encode_change_log(&mut out)?;
+        if enabled && !self.standby {
+            self.recovery_points
+                .encode(self.offsite.is_some(), &mut out)?;
+        }
         self.encode_repository(&mut out)?;
         match &self.offsite {
             Some((offsite, stale_at)) => offsite.encode(*stale_at, &mut out),

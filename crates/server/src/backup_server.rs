@@ -11,13 +11,14 @@ use crate::state::drill::DrillMode;
 use crate::state::{ServerState, StaticConfig};
 use crate::supervisor;
 use crate::tasks::drill::DrillTask;
+use crate::tasks::recovery_point;
 use crate::tasks::upgrade_readiness::{self, UpgradeCheckFn};
 #[cfg(feature = "offsite")]
 use crate::upload::config::UploadMode;
 #[cfg(all(feature = "kubernetes", feature = "offsite"))]
 use crate::upload::target_watch::TargetWatcher;
 #[cfg(feature = "offsite")]
-use crate::upload::uploader::Uploader;
+use crate::upload::{changes, heartbeat, uploader::Uploader};
 use backup::node_discovery::NodeDiscoveryOptions;
 use backup::stop_signal::StopSignal;
 use disk::DiskWatchdog;
@@ -51,8 +52,8 @@ pub struct BackupServerOptions {
     /// Whether to take the upload configuration from the cluster's `OffsiteTarget`.
     #[cfg(all(feature = "kubernetes", feature = "offsite"))]
     pub follow_offsite_target: bool,
-    /// The directory with the credentials for the `OffsiteTarget`.
-    #[cfg(all(feature = "kubernetes", feature = "offsite"))]
+    /// The directory with the credentials for the `OffsiteTarget`, and the heartbeat URL.
+    #[cfg(feature = "offsite")]
     pub offsite_credentials: Option<PathBuf>,
 }
 
@@ -75,6 +76,10 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
         mode: options.drills,
     };
     supervisor::spawn("restore drills", move || drills.clone().run());
+    let measured = state.clone();
+    supervisor::spawn("recovery point", move || {
+        recovery_point::measure(measured.clone())
+    });
     let check_state = state.clone();
     supervisor::spawn("upgrade check", move || {
         upgrade_readiness::check_periodically(check_state.clone(), options.check_upgrade)
@@ -101,13 +106,7 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
     #[cfg(feature = "offsite")]
     let uploads = watch::Sender::new(options.uploads.clone());
     #[cfg(feature = "offsite")]
-    let uploader = Uploader {
-        config: uploads.subscribe(),
-        stop: stop.clone(),
-        state: state.clone(),
-    };
-    #[cfg(feature = "offsite")]
-    supervisor::spawn("off-site uploads", move || uploader.clone().run());
+    options.spawn_uploads(&uploads, &state, &stop);
     let main_loop = MainLoop {
         node: options.node.clone(),
         is_in_pod: options.is_in_pod(),
@@ -142,6 +141,33 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
 }
 
 impl BackupServerOptions {
+    #[cfg(feature = "offsite")]
+    fn spawn_uploads(
+        &self,
+        uploads: &watch::Sender<UploadMode>,
+        state: &Arc<ServerState>,
+        stop: &StopSignal,
+    ) {
+        let uploader = Uploader {
+            config: uploads.subscribe(),
+            stop: stop.clone(),
+            state: state.clone(),
+        };
+        supervisor::spawn("off-site uploads", move || uploader.clone().run());
+        let (config, shared) = (uploads.subscribe(), state.clone());
+        supervisor::spawn("change uploads", move || {
+            changes::run(config.clone(), shared.clone())
+        });
+        let (dir, config, shared) = (
+            self.offsite_credentials.clone(),
+            uploads.subscribe(),
+            state.clone(),
+        );
+        supervisor::spawn("heartbeat", move || {
+            heartbeat::run(dir.clone(), config.clone(), shared.clone())
+        });
+    }
+
     fn is_in_pod(&self) -> bool {
         // The kubelet may start a static pod before it knows the API server's Service.
         #[cfg(feature = "kubernetes")]
@@ -161,6 +187,7 @@ impl BackupServerOptions {
         if !self.follow_offsite_target {
             return None;
         }
+        uploads.send_replace(UploadMode::NotSelected);
         let target = TargetWatcher {
             node: self.node.node_name(),
             credentials: self.offsite_credentials.clone(),

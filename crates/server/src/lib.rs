@@ -38,5 +38,6 @@ pub use state::drill::DrillMode;
 pub use tasks::upgrade_readiness::UpgradeCheckFn;
 #[cfg(feature = "offsite")]
 pub use upload::config::{
-    RecipientKeySource, UploadMode, UploadPlan, UploadScheduleError, parse_upload_schedule,
+    RecipientKeySource, UploadMode, UploadPlan, UploadScheduleError, parse_change_interval,
+    parse_upload_schedule,
 };

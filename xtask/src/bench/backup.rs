@@ -278,7 +278,7 @@ fn database_mib(server: &TestEtcd) -> Result<f64> {
     Ok(bytes.context("the status has no database size")? / f64::from(1 << 20))
 }
 
-fn print_latencies(name: &str, puts: PutLatencies) {
+pub(super) fn print_latencies(name: &str, puts: PutLatencies) {
     println!(
         "| {name} | {} | {:.1} ms | {:.1} ms | {:.1} ms | {:.1} ms |",
         puts.number, puts.p50_ms, puts.p99_ms, puts.p999_ms, puts.worst_ms
@@ -286,7 +286,7 @@ fn print_latencies(name: &str, puts: PutLatencies) {
 }
 
 /// A client that writes continuously.
-struct Load {
+pub(super) struct Load {
     stop: Arc<AtomicBool>,
     took: Arc<Mutex<Vec<Duration>>>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -295,7 +295,7 @@ struct Load {
 impl Load {
     const PUTS_PER_S: u64 = 200;
 
-    fn start(server: &TestEtcd) -> Load {
+    pub(super) fn start(server: &TestEtcd) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let took = Arc::new(Mutex::new(Vec::new()));
         let (stopped, client, taking) = (stop.clone(), server.client(), took.clone());
@@ -320,7 +320,7 @@ impl Load {
     }
 
     /// Returns the latency of each put since the last call.
-    fn latencies(&self) -> Vec<Duration> {
+    pub(super) fn latencies(&self) -> Vec<Duration> {
         let taken = self.took.lock().map(|mut took| std::mem::take(&mut *took));
         taken.unwrap_or_default()
     }

@@ -49,7 +49,7 @@ pub(super) struct Args {
 }
 
 /// A process that ends with the benchmark.
-struct Running(Child);
+pub(super) struct Running(pub(super) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -200,6 +200,7 @@ impl Bench {
                 "--max-number-of-backups=1",
                 "--keep-hourly=0",
                 "--keep-daily=0",
+                "--offsite-changes=10s",
             ])
             .args(member_flags(etcd))
             .args(flags)

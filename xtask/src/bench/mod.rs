@@ -1,6 +1,7 @@
 //! `cargo xtask bench` compares etcd-lifeboat with existing tools within a single run.
 
 mod backup;
+mod changes;
 mod churn;
 mod copies;
 mod cost;
@@ -31,6 +32,8 @@ enum What {
     /// Benchmark verified backups of a member under write load, streamed and from the database
     /// file, against `etcdctl snapshot save` and `etcdutl snapshot status`
     Backup(backup::Args),
+    /// Measure etcd's put latency with and without continuous off-site backup
+    Changes(changes::Args),
     /// Measure the total disk usage of many backups of a changing database
     Churn(churn::Args),
     /// Benchmark off-site uploads of a changing database against `restic backup` and full copies
@@ -76,6 +79,7 @@ enum What {
 pub(crate) fn run(args: &Args) -> Result<()> {
     match &args.what {
         What::Backup(args) => backup::run(args),
+        What::Changes(args) => changes::run(args),
         What::Churn(args) => churn::run(args),
         What::Copies(args) => copies::run(args),
         What::Memory(args) => memory::run(args),

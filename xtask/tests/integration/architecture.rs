@@ -341,7 +341,7 @@ fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
 
 #[test]
 fn pure_code_uses_no_files_network_or_clock() {
-    const PURE: [&str; 32] = [
+    const PURE: [&str; 38] = [
         "backup/src/quota/forecast.rs",
         "change-log/src",
         "cluster-api/src",
@@ -355,6 +355,12 @@ fn pure_code_uses_no_files_network_or_clock() {
         "offsite/src/catalog/prune_rules.rs",
         "offsite/src/catalog/resolve.rs",
         "offsite/src/catalog/segment.rs",
+        "offsite/src/changes/chain.rs",
+        "offsite/src/changes/inspect.rs",
+        "offsite/src/changes/recovery_point.rs",
+        "offsite/src/changes/retention.rs",
+        "offsite/src/changes/schedule.rs",
+        "offsite/src/changes/selection.rs",
         "offsite/src/format",
         "platform/src",
         "policy/src",

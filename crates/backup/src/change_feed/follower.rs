@@ -15,7 +15,8 @@ use super::watch_buffer::{Backlog, MAX_REPLAYED_REVISIONS};
 use crate::change_feed::snapshot_catch_up::CatchUpSnapshot;
 use crate::settings::ChangeFeedSettings;
 use change_log::{
-    IngestStart, LastRecordChecksum, RaftProgress, WatchBatch, WatchContinuityCheck, WatchedChange,
+    Checkpoint, IncarnationId, IngestStart, LastRecordChecksum, RaftProgress, WatchBatch,
+    WatchContinuityCheck, WatchedChange,
 };
 use disk::DiskWatchdog;
 use disk::progress::{NoopMonitor, SharedMonitor};
@@ -152,7 +153,7 @@ impl ChangeFeedConnection {
             continuity,
             batch: WatchBatch::new(start),
             end,
-            resumed_at: Instant::now(),
+            started_at: Instant::now(),
             live_after: None,
             has_leader: true,
             failed_lease_lookup: None,
@@ -186,8 +187,8 @@ pub struct ChangeFeedFollower {
     continuity: WatchContinuityCheck,
     batch: WatchBatch,
     end: ChangeLogEnd,
-    /// Lag counts from here at the earliest, so that a snapshot or a merge does not count as lag.
-    resumed_at: Instant,
+    /// Lag counts from here at the earliest, so that the initial snapshot does not count as lag.
+    started_at: Instant,
     /// The cluster's revision when the member last rejoined it. The member may apply changes up to
     /// this revision long after they were made. `None` while the member may be partitioned.
     live_after: Option<i64>,
@@ -206,9 +207,9 @@ impl ChangeFeedFollower {
         self.connection.log.excluded = prefixes;
     }
 
-    /// Restarts the lag timer after the caller was busy with other work.
-    pub fn resume(&mut self) {
-        self.resumed_at = Instant::now();
+    /// Returns the incarnation that new changes are logged in.
+    pub fn incarnation(&self) -> IncarnationId {
+        self.batch.start().incarnation
     }
 
     /// Returns whether etcd's history has a break that no segment records yet. A gap or a new
@@ -235,23 +236,37 @@ impl ChangeFeedFollower {
     ///
     /// Calling this regularly also ends the watch promptly when the member shuts down. Otherwise
     /// etcd would wait for it until its request timeout (`stopServers` in `server/embed/etcd.go`).
-    pub async fn sync(&mut self) -> Result<(), ChangeLogError> {
+    ///
+    /// With `confirm`, also asks the quorum for its revision. The returned checkpoint becomes valid
+    /// with the next flush.
+    pub async fn sync(&mut self, confirm: bool) -> Result<Option<Checkpoint>, ChangeLogError> {
         if self.is_disconnected {
             return Err(WatchError::Canceled("the connection was lost".into()).into());
         }
         let status = self.connection.member.status().await;
         let status = status.inspect_err(|error| self.note_failure(error))?;
         self.has_leader = status.leader != 0;
-        if !self.has_leader || self.live_after.is_none() {
+        let mut checkpoint = None;
+        if confirm || !self.has_leader || self.live_after.is_none() {
+            let (at, is_leader) = ((self.connection.now)(), status.leader == status.member_id);
             let committed = self
                 .connection
                 .member
                 .linearizable_revision_if_leader_known(&status)
                 .await;
-            self.live_after = committed.inspect_err(|error| self.note_failure(error))?;
+            let committed = committed.inspect_err(|error| self.note_failure(error))?;
+            self.live_after = committed.and(self.live_after.or(committed));
+            checkpoint = committed.map(|revision| Checkpoint {
+                at,
+                revision,
+                is_leader,
+            });
         }
         // The client reconnects transparently, so trust the status only while the watch is open.
-        let revision = status.revision.max(self.live_after.unwrap_or_default());
+        let revision = status
+            .revision
+            .max(checkpoint.map_or(0, |checkpoint| checkpoint.revision));
+        let revision = revision.max(self.live_after.unwrap_or_default());
         while !self.continuity.has_reached(revision) || self.backlog.has_ended() {
             let change = self.backlog.next(Instant::now() + MAX_SILENCE).await?;
             self.process(change.ok_or(ChangeLogError::FellBehind)?)
@@ -261,7 +276,9 @@ impl ChangeFeedFollower {
         for lease in self.batch.unknown_leases() {
             self.look_up_lease(lease).await;
         }
-        self.live_after.map(drop).ok_or(ChangeLogError::NoQuorum)
+        self.live_after
+            .map(|_| checkpoint)
+            .ok_or(ChangeLogError::NoQuorum)
     }
 
     /// Writes the processed changes to disk, and returns the totals since the last call.
@@ -312,7 +329,7 @@ impl ChangeFeedFollower {
     }
 
     fn check_lag(&self) -> Result<(), ChangeLogError> {
-        let lag = self.backlog.received_at().max(self.resumed_at).elapsed();
+        let lag = self.backlog.received_at().max(self.started_at).elapsed();
         if lag > MAX_LAG && !self.is_disconnected {
             return Err(ChangeLogError::FellBehind);
         }

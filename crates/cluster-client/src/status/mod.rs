@@ -6,5 +6,6 @@ pub mod etcd_write_check;
 pub mod events;
 mod operator_problem;
 pub mod overview;
+pub mod recovery_points;
 pub mod runbook;
 mod warnings;

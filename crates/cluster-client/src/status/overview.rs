@@ -1,5 +1,6 @@
 //! Builds a per-node overview of a cluster's backups from its `NodeBackup`s and `Backup`s.
 
+use super::recovery_points::{self, RecoveryPointSummary};
 use crate::api_group::{list_ignored_objects, read_group};
 use crate::cluster_info::{self, ClusterInfo};
 use crate::error::none_if_forbidden;
@@ -55,6 +56,8 @@ pub struct ClusterOverview {
     /// Whether etcd accepts writes, if that was checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd_writes: Option<EtcdWriteStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recovery_points: Vec<RecoveryPointSummary>,
     pub nodes: Vec<NodeOverview>,
 }
 
@@ -258,7 +261,21 @@ impl OverviewInputs {
                     .into(),
             );
         }
-        let mut warnings = Vec::new();
+        let measured = nodes.iter().filter_map(|row| {
+            Some((
+                &*row.node,
+                self.reports
+                    .get(&row.node)?
+                    .status
+                    .as_ref()?
+                    .recovery_point
+                    .as_ref()?,
+            ))
+        });
+        let has_offsite = nodes.iter().any(|row| row.offsite.is_some());
+        let points = recovery_points::evaluate(&measured.collect::<Vec<_>>(), has_offsite, now);
+        problems.extend(points.problem);
+        let mut warnings = points.warnings;
         for row in &nodes {
             if let Some(offsite) = &row.offsite {
                 problems.extend(warnings::stale_problem(&row.node, offsite, now));
@@ -282,6 +299,7 @@ impl OverviewInputs {
             problems,
             warnings,
             etcd_writes: None,
+            recovery_points: points.summaries,
             nodes,
         }
     }

@@ -1,33 +1,29 @@
 //! Resolves a backup argument: a name, a path, or an off-site URL such as `s3://BUCKET/PREFIX`,
 //! and the point in time to restore from it.
 
-use crate::cli::{output, prompt};
-use jiff::Zoned;
+use crate::cli::{exit_code::usage_error, output, prompt};
+use jiff::{Timestamp, Zoned};
 use policy::time_parser::parse_time;
 use restore::{
     INCARNATION_PROMPT, LATEST, RecoveryTarget, ResolvedRecoveryPoint, SelectedSnapshot,
     resolve_recovery_point, resolve_snapshot,
 };
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[cfg(feature = "offsite")]
 use {
     super::progress_bar::TerminalProgress,
-    crate::cli::offsite_download::{download, split_lineage},
+    crate::cli::offsite_download::{accept_newest, download},
     disk::durable_file,
     disk::staging_dir::HiddenStagingDir,
-    offsite::catalog::filter::OffsiteFilter,
-    offsite::catalog::resolve::BackupRequest,
-    offsite::download::error::FetchError,
-    offsite::download::foreign_snapshots,
+    offsite::changes::download::WantedChanges,
+    offsite::download::{error::FetchError, foreign_snapshots},
     offsite::encryption::AgeIdentities,
-    offsite::format::{UploadLineage, UploadLineageId},
     offsite::select::downloader::{DownloadOptions, DownloadedBackup},
-    offsite::store::{StoreSettings, StoreUrl},
-    repository::directory::parse_backup_time,
+    offsite::select::{backup_url::BackupUrl, changes::DownloadedChanges},
+    offsite::store::StoreSettings,
     repository::transfer::TransferError,
-    std::path::PathBuf,
 };
 
 #[derive(Debug, Clone, clap::Args)]
@@ -66,6 +62,42 @@ impl RollForwardArgs {
     }
 }
 
+/// Which uploaded changes a command needs along with an off-site backup.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Changes {
+    None,
+    /// None, but the user is told about `--newest`.
+    Mention,
+    Newest,
+    Until(RecoveryTarget),
+    Since(Timestamp),
+}
+
+impl Changes {
+    pub(crate) fn from_flags(target: Option<RecoveryTarget>, newest: bool) -> Self {
+        let default = if newest { Self::Newest } else { Self::Mention };
+        target.map_or(default, Self::Until)
+    }
+
+    fn target(self) -> Option<RecoveryTarget> {
+        match self {
+            Self::Until(target) => Some(target),
+            _ => None,
+        }
+    }
+}
+
+/// Returns `text` if it is a URL, which `--newest` requires. A path may be arbitrary bytes.
+fn as_url(text: &OsStr, changes: Changes) -> anyhow::Result<Option<&str>> {
+    let url = text.to_str().filter(|text| text.contains("://"));
+    if url.is_none() && changes == Changes::Newest {
+        return Err(usage_error(
+            "--newest can be combined only with an off-site URL",
+        ));
+    }
+    Ok(url)
+}
+
 /// A resolved backup or snapshot. Dropping it removes any temporary download.
 pub(crate) struct ResolvedSource {
     pub(crate) selected: SelectedSnapshot,
@@ -73,6 +105,8 @@ pub(crate) struct ResolvedSource {
     pub(crate) url: Option<String>,
     /// Whether this is an older off-site backup, because the selected one is unusable.
     pub(crate) is_fallback: bool,
+    /// The requested point in time, which for `--newest` is known only after the download.
+    target: Option<RecoveryTarget>,
     #[cfg(feature = "offsite")]
     _fetched: Option<TempDownload>,
 }
@@ -95,71 +129,95 @@ impl SourceArgs {
         root: &Path,
         dir: &Path,
     ) -> anyhow::Result<ResolvedSource> {
-        self.resolve_before(text.as_ref(), root, dir, None)
+        self.resolve_with(text.as_ref(), root, dir, Changes::None)
     }
 
-    /// Like `resolve`, but selects an off-site backup no later than `target`.
     #[cfg_attr(not(feature = "offsite"), allow(unused_variables))]
-    fn resolve_before(
+    fn resolve_with(
         &self,
         text: &OsStr,
         root: &Path,
         dir: &Path,
-        target: Option<RecoveryTarget>,
+        changes: Changes,
     ) -> anyhow::Result<ResolvedSource> {
-        // A path may be arbitrary bytes, but a URL must be UTF-8.
-        #[cfg(feature = "offsite")]
-        if let Some(text) = text.to_str()
-            && let Some(remote) = OffsiteBackupUrl::parse(text, target)?
-        {
-            return remote.download_temporarily(self.offsite_key.as_deref(), root, dir);
+        if let Some(url) = as_url(text, changes)? {
+            #[cfg(feature = "offsite")]
+            return self.remote(url, changes)?.download_temporarily(root, dir);
         }
         Ok(ResolvedSource {
             selected: disambiguate_latest(resolve_snapshot(text, root)?, root)?,
             url: None,
             is_fallback: false,
+            target: changes.target(),
             #[cfg(feature = "offsite")]
             _fetched: None,
         })
     }
 
-    /// Like `resolve`, but also locates `target` in the change log in `root`. `latest` then means
+    /// Like `resolve`, but also locates the point in time in a change log. `latest` then means
     /// the most recent backup before that point.
     pub(crate) fn resolve_at(
         &self,
         text: &OsStr,
         root: &Path,
         dir: &Path,
-        target: Option<RecoveryTarget>,
+        changes: Changes,
     ) -> anyhow::Result<(ResolvedSource, Option<ResolvedRecoveryPoint>)> {
-        let Some(target) = target else {
-            return Ok((self.resolve(text, root, dir)?, None));
-        };
-        if text != LATEST {
-            let source = self.resolve_before(text, root, dir, Some(target))?;
-            let backup = &source.selected.path;
-            let point = resolve_recovery_point(root, Some(backup), target, &|_| true)?;
-            return Ok((source, Some(point)));
+        if let Some(target) = changes.target().filter(|_| text == LATEST) {
+            let point = resolve_recovery_point(root, None, target, &|_| true)?;
+            return Ok((self.resolve(&point.backup, root, dir)?, Some(point)));
         }
-        let point = resolve_recovery_point(root, None, target, &|_| true)?;
-        let source = self.resolve(&point.backup, root, dir)?;
-        Ok((source, Some(point)))
+        let source = self.resolve_with(text, root, dir, changes)?;
+        let backup = Some(source.selected.path.as_path());
+        let resolve = |target| resolve_recovery_point(root, backup, target, &|_| true);
+        let point = source.target.map(resolve).transpose()?;
+        Ok((source, point))
     }
 
-    /// Downloads an off-site backup into the backup directory, where it remains, and returns its
-    /// path. Returns `text` unchanged if it is not a URL.
+    /// Resolves `--from`. If changes were downloaded, also returns a backup directory with them.
+    pub(crate) fn resolve_history(
+        &self,
+        text: &OsStr,
+        root: &Path,
+        changes: Changes,
+    ) -> anyhow::Result<(ResolvedSource, Option<PathBuf>)> {
+        let dir = std::env::temp_dir();
+        #[cfg(feature = "offsite")]
+        if let Some(url) = as_url(text, changes)? {
+            let mut remote = self.remote(url, changes)?;
+            let source = remote.download_temporarily(root, &dir)?;
+            let dir = remote
+                .outcome
+                .into_repository(&source.selected.path, changes.target())?;
+            return Ok((source, dir));
+        }
+        Ok((self.resolve_with(text, root, &dir, changes)?, None))
+    }
+
+    /// Downloads an off-site backup into the backup directory, where it remains. Returns its path,
+    /// or `text` if that is not a URL, and the point in time to restore.
     #[cfg_attr(not(feature = "offsite"), allow(unused_variables))]
     pub(crate) fn download_if_url(
         &self,
         text: &str,
         root: &Path,
-        target: Option<RecoveryTarget>,
-    ) -> anyhow::Result<String> {
-        #[cfg(feature = "offsite")]
-        if let Some(remote) = OffsiteBackupUrl::parse(text, target)? {
-            return remote.download_permanently(self.offsite_key.as_deref(), root);
+        changes: Changes,
+    ) -> anyhow::Result<(String, Option<RecoveryTarget>)> {
+        if let Some(url) = as_url(text.as_ref(), changes)? {
+            #[cfg(feature = "offsite")]
+            return self.remote(url, changes)?.download_permanently(root);
         }
-        Ok(text.into())
+        Ok((text.into(), changes.target()))
+    }
+
+    #[cfg(feature = "offsite")]
+    fn remote<'r>(&'r self, url: &'r str, changes: Changes) -> anyhow::Result<RemoteBackup<'r>> {
+        Ok(RemoteBackup {
+            url: BackupUrl::parse(url)?,
+            key: self.offsite_key.as_deref(),
+            changes,
+            outcome: DownloadedChanges::default(),
+        })
     }
 }
 
@@ -194,57 +252,23 @@ impl Drop for TempDownload {
 }
 
 #[cfg(feature = "offsite")]
-struct OffsiteBackupUrl<'n> {
-    text: &'n str,
-    store: StoreUrl,
-    lineage: Option<UploadLineageId>,
-    backup: Option<&'n str>,
-    node: Option<&'n str>,
-    /// If several backups match, selects the most recent one up to this point.
-    target: Option<RecoveryTarget>,
+struct RemoteBackup<'r> {
+    url: BackupUrl<'r>,
+    key: Option<&'r Path>,
+    changes: Changes,
+    outcome: DownloadedChanges,
 }
 
 #[cfg(feature = "offsite")]
-impl<'n> OffsiteBackupUrl<'n> {
-    /// Returns `None` if `text` is not a URL.
-    fn parse(text: &'n str, target: Option<RecoveryTarget>) -> anyhow::Result<Option<Self>> {
-        if !text.contains("://") {
-            return Ok(None);
+impl RemoteBackup<'_> {
+    fn target(&self) -> anyhow::Result<Option<RecoveryTarget>> {
+        match self.changes {
+            Changes::Newest => Ok(accept_newest(self.outcome)?.map(RecoveryTarget::Revision)),
+            changes => Ok(changes.target()),
         }
-        let (store, fragment) = text.split_once('#').unzip();
-        let (fragment, lineage) = split_lineage(fragment.unwrap_or_default())?;
-        // An empty fragment, as from an unset variable, must not mean `latest`.
-        let fragment = Some(fragment).filter(|rest| !rest.is_empty() || text.ends_with('#'));
-        let is_backup = |fragment: &&str| {
-            // The name may have a revision suffix.
-            let name = fragment
-                .rsplit_once("-r")
-                .map_or(*fragment, |(name, _)| name);
-            parse_backup_time(name).is_some()
-        };
-        let (node, backup) = match fragment.and_then(|fragment| fragment.split_once('/')) {
-            Some((node, backup)) => (Some(node), Some(backup)),
-            None => (
-                fragment.filter(|fragment| !is_backup(fragment)),
-                fragment.filter(is_backup),
-            ),
-        };
-        Ok(Some(OffsiteBackupUrl {
-            text,
-            lineage,
-            store: store.unwrap_or(text).parse()?,
-            backup,
-            node,
-            target,
-        }))
     }
 
-    fn download_temporarily(
-        &self,
-        key: Option<&Path>,
-        root: &Path,
-        dir: &Path,
-    ) -> anyhow::Result<ResolvedSource> {
+    fn download_temporarily(&mut self, root: &Path, dir: &Path) -> anyhow::Result<ResolvedSource> {
         let scratch = durable_file::create_dir_all(dir)
             .and_then(|()| HiddenStagingDir::create(dir, "", DOWNLOAD_DIR_PREFIX, str::is_empty));
         let scratch = scratch.map_err(|error| {
@@ -254,7 +278,7 @@ impl<'n> OffsiteBackupUrl<'n> {
         let (path, url, is_fallback) = match self.download_foreign_snapshot(&fetched.0.path)? {
             Some(snapshot) => (snapshot, None, false),
             None => {
-                let downloaded = self.download_to(key, &fetched.0.path);
+                let downloaded = self.download_to(&fetched.0.path);
                 let downloaded = downloaded.map_err(|error| match error.downcast_ref() {
                     Some(FetchError::Write { .. }) => anyhow::anyhow!(
                         "{error}\nOff-site backups are downloaded to a temporary directory \
@@ -266,7 +290,7 @@ impl<'n> OffsiteBackupUrl<'n> {
                     _ => error,
                 })?;
                 // The URL as given could select a different backup on another node or a minute later.
-                let url = format!("{}#{}", self.store, downloaded.fragment);
+                let url = format!("{}#{}", self.url.store, downloaded.fragment);
                 (downloaded.path, Some(url), downloaded.is_fallback)
             }
         };
@@ -274,16 +298,20 @@ impl<'n> OffsiteBackupUrl<'n> {
             selected: resolve_snapshot(&path, root)?,
             url,
             is_fallback,
+            target: self.target()?,
             _fetched: Some(fetched),
         })
     }
 
-    fn download_permanently(&self, key: Option<&Path>, root: &Path) -> anyhow::Result<String> {
+    fn download_permanently(
+        &mut self,
+        root: &Path,
+    ) -> anyhow::Result<(String, Option<RecoveryTarget>)> {
         // etcd's user may have to pass through the parent directories.
         durable_file::create_parents(root)
             .and_then(|()| durable_file::create_dir_all(root))
             .map_err(|error| anyhow::anyhow!("cannot create {}: {error}", root.display()))?;
-        let path = match self.download_to(key, root) {
+        let path = match self.download_to(root) {
             // Already downloaded, for example by a --dry-run.
             Err(error) => match error.downcast::<FetchError>()? {
                 FetchError::AlreadyDownloaded { path } => path,
@@ -299,7 +327,8 @@ impl<'n> OffsiteBackupUrl<'n> {
             Ok(downloaded) => downloaded.path,
         };
         let path = path.into_os_string().into_string();
-        path.map_err(|path| {
+        let target = self.target()?;
+        path.map(|path| (path, target)).map_err(|path| {
             anyhow::anyhow!(
                 "the path {} is not valid UTF-8; use a different directory",
                 path.display()
@@ -310,42 +339,32 @@ impl<'n> OffsiteBackupUrl<'n> {
     /// Downloads the snapshot if the URL refers to one from another tool, such as k3s.
     fn download_foreign_snapshot(&self, to: &Path) -> anyhow::Result<Option<PathBuf>> {
         let bar = TerminalProgress::new();
-        let fetched = foreign_snapshots::fetch(&self.store, &StoreSettings::default(), to, &bar);
+        let fetched =
+            foreign_snapshots::fetch(&self.url.store, &StoreSettings::default(), to, &bar);
         bar.finish();
         Ok(fetched?)
     }
 
-    fn download_to(&self, key: Option<&Path>, to: &Path) -> anyhow::Result<DownloadedBackup> {
-        let identities = key.map(AgeIdentities::read).transpose()?;
-        let store = self.store.open(&StoreSettings::default())?;
-        let (not_after, not_above) = match self.target {
-            Some(RecoveryTarget::Time(time)) => (Some(time), None),
-            Some(RecoveryTarget::Revision(revision)) if self.backup.is_none() => {
-                (None, Some(revision))
-            }
-            _ => (None, None),
+    fn download_to(&mut self, to: &Path) -> anyhow::Result<DownloadedBackup> {
+        let identities = self.key.map(AgeIdentities::read).transpose()?;
+        let store = self.url.store.open(&StoreSettings::default())?;
+        let request = self.url.request(self.changes.target());
+        let wanted = match self.changes {
+            Changes::None | Changes::Mention => None,
+            Changes::Since(time) => Some(WantedChanges::Since(time)),
+            changes => Some(WantedChanges::Until(changes.target())),
         };
-        let node = self.node.map(UploadLineage::stored_node_name);
-        let request = BackupRequest {
-            name: self.backup,
-            filter: OffsiteFilter {
-                node: node.as_deref(),
-                cluster: None,
-                lineage: self.lineage,
-            },
-            not_after,
-            not_above,
-        };
+        let changes = (self.changes != Changes::None).then_some((wanted, &mut self.outcome));
         let options = DownloadOptions {
             identities: identities.as_ref(),
             signer: None,
             to,
         };
-        let downloaded = download(self.text, &request, &*store, &options)?;
+        let downloaded = download(self.url.text, &request, &*store, &options, changes)?;
         anyhow::ensure!(
             downloaded.report.ok,
             "the off-site backup is corrupt; run `{}` to find another one",
-            text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.store)
+            text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.url.store)
         );
         Ok(downloaded)
     }

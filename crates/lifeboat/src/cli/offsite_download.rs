@@ -6,8 +6,10 @@ use crate::cli::{output, prompt};
 use anyhow::{Context, bail};
 use backup::stop_signal::StopSignalMonitor;
 use offsite::catalog::resolve::{BackupRequest, CatalogEntry, Resolution};
+use offsite::changes::download::WantedChanges;
 use offsite::download::backup::load_metadata;
-use offsite::format::UploadLineageId;
+use offsite::download::error::FetchError;
+use offsite::select::changes::DownloadedChanges;
 use offsite::select::downloader::{
     BackupDownloader, DownloadOptions, DownloadedBackup, first_restorable,
 };
@@ -20,20 +22,15 @@ use text::shell::ShellCommand;
 /// Describing a choice in full takes a download of its manifest.
 const MAX_DESCRIBED_CHOICES: usize = 30;
 
-/// Splits the optional `@LINEAGE` suffix from a backup name or URL fragment.
-pub(crate) fn split_lineage(text: &str) -> anyhow::Result<(&str, Option<UploadLineageId>)> {
-    match text.rsplit_once('@') {
-        Some((rest, id)) => Ok((rest, Some(id.parse()?))),
-        None => Ok((text, None)),
-    }
-}
-
-/// Downloads the requested backup. `argument` is the name or URL on the command line.
+/// Downloads the requested backup. `argument` is the name or URL on the command line. With
+/// `changes`, also downloads those that are wanted and stores the outcome, even for a backup that
+/// was already downloaded.
 pub(crate) fn download(
     argument: &str,
     request: &BackupRequest<'_>,
     store: &dyn Store,
     options: &DownloadOptions<'_>,
+    changes: Option<(Option<WantedChanges>, &mut DownloadedChanges)>,
 ) -> anyhow::Result<DownloadedBackup> {
     let loaded = load_catalog(store, &request.filter, options.identities)?;
     let (catalog, list) = (&loaded.catalog, list_command(&store.name()));
@@ -127,6 +124,14 @@ pub(crate) fn download(
         },
     };
     let downloaded = downloader.download(*best, fallbacks);
+    let path = match &downloaded {
+        Ok(backup) if backup.report.ok => Some(&backup.path),
+        Err(FetchError::AlreadyDownloaded { path }) => Some(path),
+        _ => None,
+    };
+    if let Some((path, (wanted, outcome))) = path.zip(changes) {
+        *outcome = downloader.add_changes(chosen, path, wanted)?;
+    }
     bar.finish();
     // An interrupted verification looks like corruption, and the command must not continue.
     anyhow::ensure!(!guard.stop.is_requested(), "interrupted");
@@ -138,6 +143,22 @@ pub(crate) fn download(
         ),
         downloaded => Ok(downloaded?),
     }
+}
+
+/// Returns the last revision for `--newest`. Stopping at a gap needs the user's consent.
+pub(crate) fn accept_newest(changes: DownloadedChanges) -> anyhow::Result<Option<i64>> {
+    if let Some(gap) = changes.gap {
+        let revision = gap.last.revision;
+        let flag = restore::RecoveryTarget::Revision(revision).flag();
+        anyhow::ensure!(
+            prompt::is_interactive(),
+            "{gap}. To accept the loss, restore with {flag} instead of --newest"
+        );
+        let options = [format!("continue with revision {revision}"), "abort".into()];
+        let choice = prompt::choose_by_number(&format!("warning: {gap}."), &options)?;
+        anyhow::ensure!(choice == 0, "aborted; no changes were made");
+    }
+    Ok(changes.end)
 }
 
 /// Returns the index of the chosen description. Without a terminal, prints each choice's command,

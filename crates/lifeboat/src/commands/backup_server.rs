@@ -36,6 +36,8 @@ const DEFAULT_LISTEN_ADDRESS: &str = "127.0.0.1:29379";
 ///
 /// The server discovers etcd from the node's configuration files and runs until it is terminated.
 /// Failed backups are logged and retried.
+///
+/// If HEARTBEAT_URL is set, the server calls it every minute while backups and uploads are current.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -158,7 +160,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         uploads,
         #[cfg(all(feature = "kubernetes", feature = "offsite"))]
         follow_offsite_target: args.offsite.follow_offsite_target,
-        #[cfg(all(feature = "kubernetes", feature = "offsite"))]
+        #[cfg(feature = "offsite")]
         offsite_credentials: args.offsite.offsite_credentials,
     };
     let runtime = runtime()?;

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat diff`.
 
-use crate::cli::backup_source::{RollForwardArgs, SourceArgs};
+use crate::cli::backup_source::{Changes, RollForwardArgs, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
@@ -53,6 +53,9 @@ pub(crate) struct Args {
     /// Data to compare with: a backup, snapshot file, data directory or off-site backup URL
     #[arg(required_unless_present = "raw", conflicts_with = "raw")]
     to: Option<OsString>,
+    /// If TO is an off-site URL, include the most recent uploaded changes
+    #[arg(long, conflicts_with_all = ["moment", "to_revision", "raw"])]
+    newest: bool,
     /// WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
@@ -104,7 +107,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return diff_raw(&keys, [since, until], root, args.output);
     };
     let from = args.source.resolve(&args.from, root, dir)?;
-    let (to, resolved) = args.source.resolve_at(to, root, dir, target)?;
+    let (to, resolved) =
+        args.source
+            .resolve_at(to, root, dir, Changes::from_flags(target, args.newest))?;
     let (from, to) = (&from.selected, &to.selected);
     if let Some(latest) = from.latest.as_ref().or(to.latest.as_ref()) {
         output::note(&latest.reason);

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat restore`.
 
-use crate::cli::backup_source::{ResolvedSource, RollForwardArgs, SourceArgs};
+use crate::cli::backup_source::{Changes, ResolvedSource, RollForwardArgs, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::revision_bump::{BumpArgs, parse_bump};
 use crate::cli::output::{self, Format};
@@ -68,8 +68,9 @@ pub(crate) struct Args {
     #[arg(required_unless_present = "newest")]
     snapshot: Option<OsString>,
     /// Restore the most recent recoverable state. Uses the backups, the change log and, if
-    /// --replaces is set, the previous data directory
-    #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
+    /// --replaces is set, the previous data directory. With an off-site URL, uses the most recent
+    /// uploaded changes
+    #[arg(long, conflicts_with_all = ["moment", "to_revision", "restore_id"])]
     newest: bool,
     /// Path to the new data directory, which must be empty if it exists [default: NAME.etcd]
     #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
@@ -200,8 +201,11 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     if let Some(warning) = split_brain_warning(&args.backup_path, &plan) {
         bar.print(&output::one_line(&warning));
     }
-    // --newest has already printed the caveats.
-    let caveats = (!args.newest).then(|| point_in_time_caveats(plan.source(), &bar));
+    // Without a SNAPSHOT argument, the caveats have already been printed.
+    let caveats = args
+        .snapshot
+        .is_some()
+        .then(|| point_in_time_caveats(plan.source(), &bar));
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
@@ -380,7 +384,10 @@ fn write_snapshot_file(
     let mut source = restore::RestoreSource::open(&selected.path)?;
     source.point = point;
     // An error is ignored here because it recurs when the snapshot is written.
-    let caveats = (!args.newest).then(|| point_in_time_caveats(&source, &bar));
+    let caveats = args
+        .snapshot
+        .is_some()
+        .then(|| point_in_time_caveats(&source, &bar));
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
@@ -438,9 +445,12 @@ impl Args {
             return self.find_newest(&scratch_dir);
         };
         let root = &self.backup_path;
-        let (source, resolved) =
-            self.source
-                .resolve_at(snapshot, root, &scratch_dir, target_point)?;
+        let (source, resolved) = self.source.resolve_at(
+            snapshot,
+            root,
+            &scratch_dir,
+            Changes::from_flags(target_point, self.newest),
+        )?;
         source.explain_latest();
         if let Some(resolved) = &resolved {
             let rows = resolved.rows(&TimeZone::system());

@@ -65,6 +65,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Table => {
             let nodes = Painter::stdout().columns(&table(&overview, now), &["STATE"]);
             nodes
+                + &recovery_point_table(&overview, now)
                 + &describe_last_drill(&overview, now)
                 + &describe_previous_clusters(&overview)
                 + &describe_runbook(runbook.as_ref(), now)
@@ -180,6 +181,28 @@ fn table(overview: &ClusterOverview, now: Timestamp) -> String {
         row
     });
     output::table(header, rows)
+}
+
+fn recovery_point_table(overview: &ClusterOverview, now: Timestamp) -> String {
+    if overview.recovery_points.is_empty() {
+        return String::new();
+    }
+    let known = |seconds: Option<i64>| seconds.map_or("unknown".into(), format_duration);
+    let ago = |time| format_duration(now.duration_since(time).as_secs());
+    let rows = overview.recovery_points.iter().map(|point| {
+        [
+            point.location.replace("offsite", "off-site"),
+            known(point.age_seconds),
+            format!(
+                "{} in the last {}",
+                known(point.worst_age_seconds),
+                ago(point.worst_since)
+            ),
+            output::one_line(&format!("{} ago on {}", ago(point.measured_at), point.node)),
+        ]
+    });
+    let header = ["RECOVERY POINT", "AGE", "WORST", "MEASURED"];
+    format!("\n{}", output::table(header, rows))
 }
 
 fn describe_last_drill(overview: &ClusterOverview, now: Timestamp) -> String {

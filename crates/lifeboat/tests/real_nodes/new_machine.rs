@@ -1,7 +1,7 @@
 //! Tests restoring a kubeadm cluster onto a machine with another name and address.
 
 use crate::restore::block;
-use crate::support::kubeadm::steps::fill;
+use crate::support::kubeadm::steps::{fill, provide_bucket, wait_for_offsite_changes};
 use crate::support::kubeadm::{KubeadmFixture, REPOSITORY, wait_until};
 use crate::support::node::told;
 use std::process::Output;
@@ -98,16 +98,11 @@ fn a_destroyed_control_plane_is_restored_from_a_bucket() {
     add_machine(&mut nodes);
     join_worker(&nodes, "node1", "node4");
     let pids = start_pod(&nodes, "node1", "node4", "survivor");
-    std::fs::copy(gateway, nodes.node("node4").root().join("root/s3")).unwrap();
-    ok(
-        &nodes,
-        "node4",
-        "mkdir -p /srv/s3/backups; ./s3 --access test --secret test-secret --port :9000 posix /srv/s3 > s3.log 2>&1 &",
-    );
+    let target = provide_bucket(&nodes, &gateway, "node4");
     ok(
         &nodes,
         "node1",
-        "kubectl label node node1 team=platform topology.kubernetes.io/zone=a; kubectl taint node node1 dedicated=api:PreferNoSchedule",
+        "kubectl label node node{1,2,3} team=platform topology.kubernetes.io/zone=a; kubectl taint node node{1,2,3} dedicated=api:PreferNoSchedule",
     );
     fill(
         &nodes,
@@ -116,13 +111,11 @@ fn a_destroyed_control_plane_is_restored_from_a_bucket() {
     );
     nodes.install(&["--crds"]);
     wait_until("a backup", || nodes.kept("node1").pop());
-    ok(&nodes, "node1", &block("program"));
-    ok(
-        &nodes,
-        "node1",
-        "etcd-lifeboat offsite keygen key.txt > public; etcd-lifeboat offsite copy s3://backups/prod --recipients public",
-    );
-    copy(&nodes, "node1", "node5", "root/key.txt");
+    nodes.apply(&target);
+    wait_for_offsite_changes(&nodes);
+    nodes.kubectl_ok(&["create", "configmap", "after-the-backup"]);
+    wait_for_offsite_changes(&nodes);
+    copy(&nodes, "node4", "node5", "root/key.txt");
 
     let restore = format!("{} --yes", block("new-machine"));
     let state = "kubectl get nodes -o custom-columns=:metadata.uid; kubectl get cm -A -o custom-columns=:metadata.name,:data | sha256sum";
@@ -146,6 +139,7 @@ fn a_destroyed_control_plane_is_restored_from_a_bucket() {
         "node/node4\nnode/node5\n"
     );
     nodes.step(&format!("the restore took {:?}", started.elapsed()));
+    ok(&nodes, "node5", "kubectl get configmap after-the-backup");
     let node = ok(
         &nodes,
         "node5",

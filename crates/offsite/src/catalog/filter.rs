@@ -1,7 +1,7 @@
 //! Filters off-site backups by node and cluster, without listing a whole destination, which may
 //! hold the backups of a thousand nodes.
 
-use crate::format::{ROOT, RetentionClass, UploadLineage, UploadLineageId};
+use crate::format::{BundleKind, ROOT, RetentionClass, UploadLineage, UploadLineageId};
 use crate::store::{Store, StoreError, StoredObject};
 use std::collections::BTreeSet;
 
@@ -55,12 +55,13 @@ fn parse_node_name(dir: &str) -> Option<&str> {
 /// Returns the IDs of the clusters that have objects in a store.
 pub fn list_clusters(store: &dyn Store) -> Result<BTreeSet<u64>, StoreError> {
     let mut clusters = BTreeSet::new();
-    for class in RetentionClass::ALL {
-        for kind in ["manifest", "data"] {
-            let dirs = store.list_dirs(&format!("{ROOT}/{}/{kind}", class.letter()))?;
-            let ids = dirs.iter().filter_map(|dir| dir.rsplit_once('/'));
-            clusters.extend(ids.filter_map(|(_, id)| u64::from_str_radix(id, 16).ok()));
-        }
+    let of_backups = RetentionClass::ALL.into_iter().flat_map(|class| {
+        ["manifest", "data"].map(|kind| format!("{ROOT}/{}/{kind}", class.letter()))
+    });
+    for parent in of_backups.chain(BundleKind::ALL.map(BundleKind::dir)) {
+        let dirs = store.list_dirs(&parent)?;
+        let ids = dirs.iter().filter_map(|dir| dir.rsplit_once('/'));
+        clusters.extend(ids.filter_map(|(_, id)| u64::from_str_radix(id, 16).ok()));
     }
     Ok(clusters)
 }

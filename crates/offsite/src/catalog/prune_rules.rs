@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Time for a restore in progress to finish.
-const GRACE: SignedDuration = SignedDuration::from_hours(24);
+pub(crate) const GRACE: SignedDuration = SignedDuration::from_hours(24);
 /// The possible last backup of a lost cluster is retained as long as that of a previous cluster.
 const LINEAGE_END_RETENTION: SignedDuration = SignedDuration::from_hours(400 * 24);
 /// The limit is per node. A node that keeps losing its state starts a lineage with every upload.

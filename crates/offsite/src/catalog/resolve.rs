@@ -115,6 +115,14 @@ impl Catalog {
         }
     }
 
+    /// Returns whether an identical cluster exists. A node may then be grouped with the wrong one.
+    pub(crate) fn has_twin(&self, chosen: CatalogEntry<'_>) -> bool {
+        let current = self.current(chosen.history).id;
+        self.nodes().any(|(history, node)| {
+            node.identity() == chosen.node.identity() && self.current(history).id != current
+        })
+    }
+
     /// Returns the uploads to try once `chosen` is selected, best first. All are of its history.
     pub fn download_order(
         &self,
@@ -122,11 +130,7 @@ impl Catalog {
         chosen: CatalogEntry<'_>,
     ) -> Vec<CatalogEntry<'_>> {
         let limit = request.not_above.unwrap_or(i64::MAX);
-        // Among identical clusters, a node may have been grouped with the wrong one.
-        let current = self.current(chosen.history).id;
-        let has_twin = self.nodes().any(|(history, node)| {
-            node.identity() == chosen.node.identity() && self.current(history).id != current
-        });
+        let has_twin = self.has_twin(chosen);
         let is_chosen = |entry: &CatalogEntry<'_>| {
             entry.node.id == chosen.node.id && entry.backup.is_same_backup(chosen.backup)
         };

@@ -3,6 +3,7 @@
 use crate::encryption::OffsiteDecodeError;
 use crate::format::{ManifestError, ObjectLossKind};
 use crate::store::StoreError;
+use change_log::TimestampedRevision;
 use policy::metadata::MetadataError;
 use repository::transfer::TransferError;
 use std::io;
@@ -21,6 +22,8 @@ pub enum FetchError {
     },
     #[error("cannot use {name}: {source}")]
     Manifest { name: String, source: ManifestError },
+    #[error("cannot use {name}: {problem}")]
+    Changes { name: String, problem: String },
     #[error("invalid backup metadata in {name}: {source}")]
     Metadata { name: String, source: MetadataError },
     #[error(
@@ -73,8 +76,24 @@ pub enum FetchError {
     AlreadyDownloaded { path: PathBuf },
     #[error(transparent)]
     Transfer(#[from] TransferError),
+    #[error(transparent)]
+    Restore(Box<restore::RestoreError>),
+    #[error(transparent)]
+    Gap(#[from] ChangeGap),
     #[error("interrupted")]
     Interrupted,
+}
+
+/// The changes that lead to the requested point are not all available.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error(
+    "the off-site changes have a gap. This backup can be rolled forward only to {:.0} (revision {}), \
+     but the cluster reached revision {} at {:.0}",
+    .last.at, .last.revision, .beyond.revision, .beyond.at
+)]
+pub struct ChangeGap {
+    pub last: TimestampedRevision,
+    pub beyond: TimestampedRevision,
 }
 
 fn repair_hint(is_marked: bool) -> &'static str {
@@ -120,6 +139,7 @@ impl FetchError {
                 | FetchError::Pack { .. }
                 | FetchError::Content { .. }
                 | FetchError::Manifest { .. }
+                | FetchError::Changes { .. }
                 | FetchError::Open { .. }
                 | FetchError::Store(StoreError::Missing { .. } | StoreError::Archived { .. })
         )

@@ -2,7 +2,7 @@
 
 pub mod backup;
 pub mod error;
-mod file_assembly;
+pub(crate) mod file_assembly;
 pub mod foreign_snapshots;
-mod packs;
+pub(crate) mod packs;
 pub mod verify;

@@ -140,7 +140,7 @@ impl LabeledUpload {
             || untracked.any(is_foreign)
     }
 
-    fn is_continued_by(&self, name: &str, next: &LineageLabel) -> bool {
+    pub(crate) fn is_continued_by(&self, name: &str, next: &LineageLabel) -> bool {
         let last = &self.label;
         let has_advanced = next.revision >= last.revision;
         // An older backup is uploaded if the newest one has become corrupt.

@@ -71,13 +71,13 @@ pub enum ManifestError {
     #[error("corrupt manifest: {0}")]
     Corrupt(String),
     #[error(
-        "the manifest has format version {0}, but this binary only supports up to version \
+        "the object has format version {0}, but this binary only supports up to version \
          {VERSION}; upgrade etcd-lifeboat"
     )]
     TooNew(u32),
-    #[error("invalid signature: the manifest was modified after the node signed it")]
+    #[error("invalid signature: the object was modified after the node signed it")]
     Signature,
-    #[error("the manifest has been renamed or copied; it was originally uploaded as {written:?}")]
+    #[error("the object has been renamed or copied; it was originally uploaded as {written:?}")]
     Replayed { written: String },
 }
 

@@ -1,8 +1,10 @@
 //! Defines the notes and warnings that arise while an off-site backup is selected and downloaded.
 
 use crate::catalog::backups::OffsiteBackup;
-use crate::download::error::FetchError;
+use crate::download::error::{ChangeGap, FetchError};
+use crate::format::UploadLineageId;
 use crate::store::StoreError;
+use change_log::TimestampedRevision;
 use std::path::Path;
 use text::shell::ShellCommand;
 
@@ -12,6 +14,29 @@ pub type SelectionNoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
 /// Something that the user should know, but that does not prevent the download.
 #[derive(Debug, thiserror::Error)]
 pub enum SelectionNotice<'n> {
+    #[error("note: the destination also has changes made after this backup, up to {:.0} (revision {}). To \
+         include them, add --newest", .0.at, .0.revision)]
+    NewerChanges(TimestampedRevision),
+    #[error("the destination has changes up to {:.0} (revision {})", .0.at, .0.revision)]
+    NewestChange(TimestampedRevision),
+    #[error("this cluster history has no uploaded changes after the backup")]
+    NoChanges,
+    #[error("warning: another cluster history has changes up to {:.0} (revision {}). To use them instead, \
+         select URL#@{lineage}", .end.at, .end.revision)]
+    ChangesElsewhere {
+        lineage: UploadLineageId,
+        end: TimestampedRevision,
+    },
+    #[error("warning: {0}")]
+    Gap(ChangeGap),
+    #[error("warning: cannot check for changes made after this backup: {0}")]
+    ChangesUnknown(&'n StoreError),
+    #[error("warning: skipped some uploaded changes: {0}")]
+    SkippedChanges(&'n FetchError),
+    #[error("warning: etcd was rolled back after {:.0} (revision {}), so revision numbers were reused. To \
+         restore data from before the rollback, specify a time with --at", .0.at, .0.revision)]
+    RolledBack(TimestampedRevision),
+
     #[error(
         "warning: check that backup {} has the data that you want. etcd was reset, restored or \
          cloned, and node {} has a backup of a different cluster history ({}). To use that backup \

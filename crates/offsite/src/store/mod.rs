@@ -6,6 +6,7 @@ mod azure;
 mod directory;
 mod env_validation;
 mod google;
+mod heartbeat;
 mod http;
 mod interface;
 mod listing_sanitizer;
@@ -16,6 +17,7 @@ mod s3;
 mod settings;
 mod url;
 
+pub use heartbeat::{Heartbeat, HeartbeatError};
 pub(crate) use interface::RULE_NAME_PREFIX;
 pub use interface::{
     LifecycleExpiration, LockedPutOutcome, PutOutcome, Store, StoreError, StoredObject,

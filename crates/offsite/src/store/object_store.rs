@@ -6,7 +6,7 @@ use super::interface::{
 };
 use super::proxy::root_cause;
 use super::settings::ObjectLockMode;
-use crate::format::{OffsiteObjectKey, SidecarObjectKind};
+use crate::format::{ChangeBundle, OffsiteObjectKey, SidecarObjectKind};
 use ::object_store::client::{HttpError, HttpErrorKind};
 use ::object_store::path::Path;
 use ::object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
@@ -402,10 +402,11 @@ impl Store for BucketStore {
             .parse()
             .ok()
             .or_else(|| SidecarObjectKind::References.parse_subject(name));
-        let client = match (&self.clients.locking, key) {
-            (Some(locking), Some(OffsiteObjectKey { expires, .. }))
-                if self.lock != ObjectLockMode::None =>
-            {
+        let expires = key
+            .map(|key: OffsiteObjectKey| key.expires)
+            .or_else(|| Some(ChangeBundle::parse_part(name)?.0.expires));
+        let client = match (&self.clients.locking, expires) {
+            (Some(locking), Some(expires)) if self.lock != ObjectLockMode::None => {
                 locking(self.lock, expires)
                     .map_err(|error| self.to_store_error("lock", name, &error))?
             }

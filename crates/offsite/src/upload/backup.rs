@@ -167,9 +167,12 @@ impl<'s> UploadSession<'s> {
             state.labeled = ancestor.clone().filter(|_| final_lineage.is_none());
             Ok(state)
         };
+        let signer = settings.signer.public_key_hex();
         let reusable = earlier.filter(|state| {
             let is_same_lineage = final_lineage.is_none_or(|lineage| state.lineage().id == lineage);
-            is_same_lineage && state.belongs_to(cluster, &record.node, recipients)
+            is_same_lineage
+                && state.has_signer(&signer)
+                && state.belongs_to(cluster, &record.node, recipients)
         });
         let mut state = reusable.map_or_else(fresh, Ok)?;
         let is_last_intact = reconcile_state(backup, &mut state, fresh, store, dir, now, monitor)?;
@@ -178,6 +181,7 @@ impl<'s> UploadSession<'s> {
                 "the stored hash key is invalid. Delete that directory to reset the upload state",
             ))
         })?;
+        state.signer = Some(signer);
         state.begin_lock(store.lock_mode());
         let mut marks = state.marks.clone();
         let lifetime = match final_lineage {
@@ -543,6 +547,16 @@ impl<'s> UploadSession<'s> {
         self.state
             .incarnation
             .clone_from(&self.backup.record.incarnation);
+        let providers = self
+            .backup
+            .record
+            .encryption
+            .iter()
+            .flat_map(|group| &group.providers);
+        self.state.encryption_keys = providers
+            .flat_map(|own| own.keys.iter().chain(&own.plugin))
+            .cloned()
+            .collect();
         self.state.commit_upload(pending);
         self.state.write(self.dir).map_err(state_error)?;
         self.state
@@ -574,7 +588,10 @@ impl<'s> UploadSession<'s> {
     }
 }
 
-fn encode_object(content: &[u8], recipients: Option<&AgeRecipients>) -> io::Result<Bytes> {
+pub(crate) fn encode_object(
+    content: &[u8],
+    recipients: Option<&AgeRecipients>,
+) -> io::Result<Bytes> {
     let mut encoder = ObjectEncoder::new(recipients)?;
     encoder.add(content)?;
     Ok(encoder.finish()?.into())

@@ -20,6 +20,8 @@ pub struct OffsiteHealth {
     /// The newest backup of another server that uploads to this destination under the same names.
     pub other_server: Option<String>,
     pub early_rule: Option<PrematureExpiryRule>,
+    /// The last upload, if it is intact, has every change up to this time.
+    pub recovery_point: Option<Timestamp>,
 }
 
 /// An off-site backup that is not restorable.
@@ -58,6 +60,9 @@ impl OffsiteHealth {
             lost: lost.collect(),
             other_server: state.other_server.clone(),
             early_rule: state.early_rule,
+            recovery_point: state
+                .last_intact()
+                .and_then(|last| Some(last.label.quorum_at?.time)),
         }
     }
 

@@ -8,5 +8,5 @@ mod local_integrity_check;
 pub mod node_uploader;
 mod previous_cluster_backup;
 mod scrub;
-mod state_reconciliation;
+pub(crate) mod state_reconciliation;
 mod untracked_backups;

@@ -26,7 +26,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The subdirectory of the backup directory that holds the upload state.
-const STATE_DIR: &str = ".offsite";
+pub(crate) const STATE_DIR: &str = ".offsite";
 /// How many older backups are tried if the newest one is corrupt.
 const MAX_FALLBACK_BACKUPS: usize = 3;
 

@@ -184,7 +184,7 @@ fn record_losses(
     }
 }
 
-fn check_clock(store: &dyn Store) -> Result<(), UploadError> {
+pub(crate) fn check_clock(store: &dyn Store) -> Result<(), UploadError> {
     let Some((store_time, local_time)) = store.clock() else {
         return Ok(());
     };

@@ -85,7 +85,7 @@ impl LocalHistory {
     }
 
     /// Returns the backup directory, or `None` for a single snapshot.
-    pub(super) fn repository(&self) -> Option<&Repository> {
+    pub fn repository(&self) -> Option<&Repository> {
         match &self.data {
             HistorySource::Node(repository) => Some(repository),
             HistorySource::Snapshot(..) => None,

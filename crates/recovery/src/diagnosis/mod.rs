@@ -116,14 +116,11 @@ pub fn advise(inputs: &DiagnosisInputs) -> RecoveryAdvice {
             text: "No reachable member has quorum, and this node has no usable data or backup to \
              restore from. Check the other nodes by running `etcd-lifeboat cluster-restore` \
              on each one, or copy a backup to this node. If you have off-site backups, use \
-             the following commands to download and restore one."
+             the following command to restore the most recent data from them."
                 .into(),
-            next: vec![
-                "etcd-lifeboat offsite fetch s3://BUCKET/PREFIX latest --node NODE \
-                 --offsite-key FILE --to /var/lib/etcd-auto-backup"
-                    .into(),
-                format!("{COMMAND} latest"),
-            ],
+            next: vec![format!(
+                "{COMMAND} 's3://BUCKET/PREFIX#NODE' {NEWEST_FLAG} --offsite-key FILE"
+            )],
         };
     };
     RecoveryAdvice {

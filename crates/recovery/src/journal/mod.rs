@@ -230,6 +230,19 @@ pub struct RollForwardTarget {
     pub incarnation: u64,
     /// The last revision that is restored.
     pub revision: i64,
+    /// Whether the change log is in the backup's own directory, because it was downloaded with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_downloaded: bool,
+}
+
+impl RollForwardTarget {
+    pub(crate) fn from_resolved(resolved: &restore::ResolvedRecoveryPoint) -> Option<Self> {
+        resolved.point.as_ref().map(|point| RollForwardTarget {
+            incarnation: point.incarnation,
+            revision: point.revision,
+            is_downloaded: point.repository == resolved.backup,
+        })
+    }
 }
 
 /// Settings for restoring several members together. They must be identical on every node.

@@ -68,7 +68,11 @@ pub(super) fn plan_new_member(
             .later
             .filter(|_| !is_raw)
             .map(|later| PointInTimeRevision {
-                repository: node.backup_path.clone(),
+                repository: journal
+                    .backup
+                    .as_ref()
+                    .filter(|_| later.is_downloaded)
+                    .map_or_else(|| node.backup_path.clone(), Into::into),
                 incarnation: later.incarnation,
                 revision: later.revision,
             }),

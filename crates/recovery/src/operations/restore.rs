@@ -104,13 +104,7 @@ impl RestorePlanner<'_> {
             None => resolve_backup(&self.node, backup, self.console)?,
             Some(resolved) => resolved.backup.clone(),
         };
-        let point = resolved
-            .as_ref()
-            .and_then(|resolved| resolved.point.as_ref());
-        self.journal.later = point.map(|point| RollForwardTarget {
-            incarnation: point.incarnation,
-            revision: point.revision,
-        });
+        self.journal.later = resolved.as_ref().and_then(RollForwardTarget::from_resolved);
         self.restore_from_backup(&backup, BackupChoice::Named(resolved.map(Box::new)))
             .await
     }
@@ -130,13 +124,20 @@ impl RestorePlanner<'_> {
                 .restore_from_member(&survey, chosen, options.rows(chosen))
                 .await;
         };
-        if let (RecoveryOptionSource::BackupAndChangeLog { history, .. }, Some(revision)) =
-            (&chosen.source, chosen.revision)
+        if let (
+            RecoveryOptionSource::BackupAndChangeLog {
+                history,
+                is_downloaded,
+                ..
+            },
+            Some(revision),
+        ) = (&chosen.source, chosen.revision)
         {
             let incarnation = *history;
             self.journal.later = Some(RollForwardTarget {
                 incarnation,
                 revision,
+                is_downloaded: *is_downloaded,
             });
         }
         let mut rows = options.rows(chosen);

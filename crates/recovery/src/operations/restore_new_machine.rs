@@ -150,10 +150,7 @@ impl NewMachine {
             .ok_or_else(|| problem!("the backup path is not valid UTF-8"))?;
         let journal = Journal {
             backup: Some(path.into()),
-            later: point.point.as_ref().map(|point| RollForwardTarget {
-                incarnation: point.incarnation,
-                revision: point.revision,
-            }),
+            later: RollForwardTarget::from_resolved(&point),
             without: options.without.clone(),
             skip_hash_check: options.skip_hash_check,
             allow_corrupt_alarm: options.allow_corrupt_alarm,

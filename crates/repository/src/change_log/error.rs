@@ -102,7 +102,7 @@ impl ChangeLogError {
         matches!(self, ChangeLogError::Watch(WatchError::Member(error)) if error.is_refused_connection())
     }
 
-    pub(super) fn segment(name: &SegmentName, source: SegmentError) -> Self {
+    pub fn segment(name: &SegmentName, source: SegmentError) -> Self {
         let name = name.to_string();
         ChangeLogError::Segment { name, source }
     }

@@ -2,6 +2,7 @@
 
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
+use super::writer::TEMP_PREFIX;
 use super::writer::{ChangeLogWriter, WriteAllowance};
 use crate::change_log::quarantine::StuckSegments;
 use change_log::compaction::{SegmentFileInfo, count_expired, next_merge, split_off_replaced};
@@ -15,6 +16,7 @@ const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 const MERGED_SIZE_DIVISOR: u64 = 8;
 /// Merged segments are retained for days, so they are worth compressing harder.
 const MERGE_COMPRESSION_LEVEL: i32 = 6;
+const MERGE_OUTPUT: &str = "merged";
 /// Events and Leases, whose old changes are not worth keeping. `OpenShift` uses its own prefix.
 const EPHEMERAL_PREFIXES: [&str; 6] = [
     "/registry/events/",
@@ -30,6 +32,13 @@ pub fn is_ephemeral_prefix(prefix: &str) -> bool {
     EPHEMERAL_PREFIXES.contains(&prefix)
 }
 
+/// Returns whether the key is that of an Event or a Lease.
+pub fn is_ephemeral_key(key: &[u8]) -> bool {
+    EPHEMERAL_PREFIXES
+        .iter()
+        .any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
 impl ChangeLogWriter {
     /// Removes expired and excess segments, and merges those of the same hour or day. After an
     /// error, the next call resumes.
@@ -41,6 +50,10 @@ impl ChangeLogWriter {
 
     /// Like `maintain`, but with at most one merge. Returns whether there may be more to merge.
     pub(super) fn maintain_once(&self, stuck: &mut StuckSegments) -> Result<bool, ChangeLogError> {
+        if self.path(&format!("{TEMP_PREFIX}{MERGE_OUTPUT}")).exists() {
+            // Another thread is still merging.
+            return Ok(false);
+        }
         self.recheck_quarantined(stuck)?;
         let (mut stored, replaced) = split_off_replaced(self.log.list_all_segments()?);
         self.remove_segments(&replaced, stuck);
@@ -105,11 +118,14 @@ impl ChangeLogWriter {
         }
         let allowance = WriteAllowance::new(spare_bytes);
         let failed = || ChangeLogError::io("write a segment in", self.log.dir());
-        let (path, mut file) = self.create("merged", &allowance).map_err(failed())?;
+        let (path, mut file) = self.create(MERGE_OUTPUT, &allowance).map_err(failed())?;
         let ephemeral = EPHEMERAL_PREFIXES.iter().copied().filter(|_| is_thinning);
         let configured = self.log.excluded.iter().flatten().map(String::as_str);
         let excluded: Vec<_> = ephemeral.chain(configured).collect();
-        let head = match merge(&segments, &excluded, MERGE_COMPRESSION_LEVEL, &mut file) {
+        let merged = self.fill_unlocked(&mut file, |file| {
+            merge(&segments, &excluded, MERGE_COMPRESSION_LEVEL, file)
+        });
+        let head = match merged.map_err(failed())? {
             Ok(head) => head,
             Err(error) => {
                 let _ = self.remove(&path);

@@ -1,6 +1,7 @@
 //! Stores a repository's change log on disk. A change log failure never fails a backup.
 
 pub mod append;
+mod backup_continuity;
 mod backup_ingest;
 mod disk_budget;
 mod error;

@@ -42,8 +42,14 @@ pub struct ChangeLogCoverage {
 impl ChangeLog {
     #[must_use]
     pub fn for_repository(repository: &Repository) -> Self {
+        Self::inside(repository.root())
+    }
+
+    /// Returns the log in any directory, such as that of a backup downloaded with its changes.
+    #[must_use]
+    pub fn inside(parent: &Path) -> Self {
         ChangeLog {
-            dir: repository.root().join(DIR),
+            dir: parent.join(DIR),
             excluded: None,
             listener: None,
         }

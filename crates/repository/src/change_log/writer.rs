@@ -3,6 +3,7 @@
 use super::error::ChangeLogError;
 use super::segment_files::{ChangeLog, KEY_INDEX_FILE, RECENT_KEY_INDEX_FILE};
 use crate::change_log::disk_budget::DiskBudget;
+use crate::directory::lock_file;
 use change_log::key_index::{KeyIndex, KeyIndexError, KeyIndexTable};
 use change_log::{
     IncarnationId, IngestError, IngestStart, LogPosition, Segment, SegmentHeader, SegmentName,
@@ -31,7 +32,7 @@ pub struct ChangeLogWriter {
     pub(super) budget: DiskBudget,
     /// When the lock was acquired.
     pub(super) now: Timestamp,
-    _lock: File,
+    lock: File,
 }
 
 /// The cluster and time that a snapshot comes from.
@@ -158,7 +159,7 @@ impl ChangeLog {
             monitor,
             budget: DiskBudget::load(self, reserve_bytes, now)?,
             now,
-            _lock: lock,
+            lock,
         };
         writer.sweep()?;
         self.remove_abandoned_answers();
@@ -177,7 +178,9 @@ impl ChangeLogWriter {
         let entries = std::fs::read_dir(dir).map_err(ChangeLogError::io("list", dir))?;
         for entry in entries.flatten() {
             let name = entry.file_name();
-            if name.as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes()) {
+            if name.as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes())
+                && !lock_file::is_locked(&entry.path()).unwrap_or(false)
+            {
                 self.remove(&entry.path())?;
             }
         }
@@ -202,6 +205,20 @@ impl ChangeLogWriter {
             monitor: self.monitor.clone(),
         };
         Ok((path, file))
+    }
+
+    /// Releases the log's lock while `fill` writes a temporary file, so that new changes need not
+    /// wait. The file's own lock keeps other writers from removing it as a leftover.
+    pub(super) fn fill_unlocked<T>(
+        &self,
+        file: &mut BudgetedFile,
+        fill: impl FnOnce(&mut BudgetedFile) -> T,
+    ) -> io::Result<T> {
+        file.file.lock()?;
+        self.lock.unlock()?;
+        let filled = fill(file);
+        self.lock.lock()?;
+        Ok(filled)
     }
 
     /// Returns the newest readable segment. The database may still have the changes of skipped

@@ -42,7 +42,7 @@ impl ComparedSnapshot {
     }
 
     /// Evicts the file from the page cache, which etcd needs.
-    pub(super) fn evict_from_cache(&self) {
+    pub(crate) fn evict_from_cache(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
     }
 }

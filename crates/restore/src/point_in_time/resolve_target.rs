@@ -83,15 +83,20 @@ fn compaction_hint(backup: &Path, requested: RecoveryTarget) -> Option<String> {
     })
 }
 
+fn is_downloaded(backup: &Path) -> bool {
+    RestoreSource::open(backup)
+        .is_ok_and(|source| source.record.is_some_and(|record| record.is_brought))
+}
+
 /// Returns a hint for a downloaded off-site backup that no change log continues. Its destination
 /// may hold backups from other times.
 fn offsite_backup_hint(base: &BaseBackup, ranges: &[RestorableRange]) -> Option<String> {
     let has_log = ranges.iter().any(|range| range.to.revision > base.revision);
-    let record = RestoreSource::open(&base.path).ok()?.record?;
+
     let name = base.path.file_name()?.display();
-    (record.is_brought && !has_log).then(|| {
+    (is_downloaded(&base.path) && !has_log).then(|| {
         format!(
-            "off-site backups do not include the change log, so they cannot be restored to a \
+            "no recorded changes continue this off-site backup, so it cannot be restored to a \
              later point in time. To restore this backup as is (revision {}), specify URL#{name} \
              without a time or revision. Run `etcd-lifeboat offsite list URL` to see the other \
              off-site backups",
@@ -292,6 +297,27 @@ pub fn resolve_recovery_point(
     requested: RecoveryTarget,
     can_be_of_cluster: &dyn Fn(&Path) -> bool,
 ) -> Result<ResolvedRecoveryPoint, RestoreError> {
+    let resolve = |root| resolve_in(root, backup, requested, can_be_of_cluster);
+    // A backup that was downloaded with its changes has a change log of its own.
+    let has_log =
+        |dir: &&Path| ChangeLog::inside(dir).dir().exists() || !root.exists() && is_downloaded(dir);
+    match backup.filter(has_log).map(resolve) {
+        None => resolve(root),
+        // That log ends shortly after the recovery point, so only the node's own shows the loss.
+        Some(Ok(point)) => Ok(ResolvedRecoveryPoint {
+            lost: resolve(root).ok().and_then(|local| local.lost),
+            ..point
+        }),
+        Some(Err(error)) => resolve(root).or(Err(error)),
+    }
+}
+
+fn resolve_in(
+    root: &Path,
+    backup: Option<&Path>,
+    requested: RecoveryTarget,
+    can_be_of_cluster: &dyn Fn(&Path) -> bool,
+) -> Result<ResolvedRecoveryPoint, RestoreError> {
     if let (Some(backup), RecoveryTarget::Revision(revision)) = (backup, requested)
         && can_be_of_cluster(backup)
         && let Some(found) = find_in_uncompacted_history(root, backup, revision)
@@ -335,18 +361,30 @@ pub fn resolve_recovery_point(
     let mut reason = String::from("it is outside the recovery window");
     let found = match requested {
         RecoveryTarget::Revision(revision) => resolver.find_revision(revision)?,
-        RecoveryTarget::Time(time) => match resolver.timeline.at_time(time, ALL_KEYS)? {
-            TimeLookup::Found(target) => resolver.find(&target)?.map(|found| found.point),
-            // etcd has been idle since.
-            TimeLookup::After(target, UnknownStateReason::NotYet) if is_confirmed => {
-                resolver.find(&target)?.map(|found| found.point)
+        RecoveryTarget::Time(time) => {
+            match resolver.timeline.at_time(time, ALL_KEYS)? {
+                TimeLookup::Found(target) => {
+                    let found = resolver.find(&target)?.map(|found| found.point);
+                    // An off-site backup is selected by its name, which slightly predates its snapshot.
+                    let own = backup.filter(|backup| *backup == root);
+                    found.or_else(|| find_in_uncompacted_history(root, own?, target.revision))
+                }
+                // etcd has been idle since.
+                TimeLookup::After(target, UnknownStateReason::NotYet) if is_confirmed => {
+                    resolver.find(&target)?.map(|found| found.point)
+                }
+                TimeLookup::After(_, UnknownStateReason::NotYet) if backup == Some(root) => {
+                    reason = "the uploaded changes end earlier, either because etcd was idle or because \
+                          later changes are missing".into();
+                    None
+                }
+                TimeLookup::After(_, problem) => {
+                    reason = problem.to_string();
+                    None
+                }
+                TimeLookup::Earlier { .. } => None,
             }
-            TimeLookup::After(_, problem) => {
-                reason = problem.to_string();
-                None
-            }
-            TimeLookup::Earlier { .. } => None,
-        },
+        }
     };
     found.ok_or_else(|| RestoreError::Unrecoverable {
         requested: describe_target(requested),

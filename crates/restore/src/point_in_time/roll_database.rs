@@ -125,12 +125,17 @@ pub fn point_in_time_caveats(
     let database = SourceDatabase::open(&data).map_err(|error| failed(&error))?;
     let (history, mut changes) = changes_to(point, &database, &scratch_file::dir(), monitor)?;
     let unreadable = |error| map_changes_error(point, error);
-    while changes.next().map_err(unreadable)?.is_some() {}
+    let mut new_key = None;
+    while let Some((key, stored)) = changes.next().map_err(unreadable)? {
+        let record = change_log::LogRecord::parse(key.revision, key.tombstone, stored);
+        new_key = new_key.or_else(|| unknown_key_caveat(source, &record?));
+    }
     let mut caveats = vec![
         "the change log does not cover etcd users and roles, so they are restored as they were \
          when the backup was taken. The same applies to leases with no attached keys"
             .to_string(),
     ];
+    caveats.extend(new_key);
     if !changes.omitted_prefixes().is_empty() {
         caveats.push(format!(
             "the change log excludes some prefixes ({}), so keys under them are restored as they \
@@ -152,6 +157,25 @@ pub fn point_in_time_caveats(
         ));
     }
     Ok(caveats)
+}
+
+/// Warns if a change is encrypted with a key that the backup's encryption configuration lacks.
+fn unknown_key_caveat(
+    source: &RestoreSource,
+    record: &change_log::LogRecord<'_>,
+) -> Option<String> {
+    let used = kubernetes_objects::stored::parse_encryption_prefix(record.value()?)?;
+    let providers = source
+        .record
+        .as_ref()?
+        .encryption
+        .iter()
+        .flat_map(|group| &group.providers);
+    let mut known = providers.flat_map(|own| own.keys.iter().chain(&own.plugin));
+    (!known.any(|name| *name == used.key)).then(|| format!(
+"the change at revision {} is encrypted with {used}, which this backup does not contain. \
+             Unless the API server has that key, it cannot read the restored objects; use a \
+             newer backup or an earlier recovery point", record.revision.main))
 }
 
 /// Applies the changes up to `point` to `data`, the database in `copy`. Returns its new length.

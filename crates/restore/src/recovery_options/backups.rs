@@ -156,14 +156,29 @@ impl BackupRecoveryOptions {
         (root, backup): (&Path, &str),
         monitor: &dyn ProgressMonitor,
     ) {
-        let Some(continuation) = find_continuation(reference) else {
+        // A backup that was downloaded with its changes has a log of its own.
+        let logs = [(true, root.join(backup)), (false, root.into())].into_iter();
+        let found = logs.filter_map(|(is_downloaded, dir)| {
+            Some((
+                find_continuation(reference, &ChangeLog::inside(&dir))?,
+                is_downloaded,
+                dir,
+            ))
+        });
+        let furthest = found.max_by_key(|(own, ..)| covered_until(&own.intact, reference.revision));
+        let Some((continuation, is_downloaded, root)) = furthest else {
             return;
         };
+        reference.log = ChangeLog::inside(&root);
         let (intact, last) = (continuation.intact, continuation.last);
         let history = last.incarnation.number;
         let option = |revision, verdict| {
             let backup = backup.into();
-            let source = RecoveryOptionSource::BackupAndChangeLog { backup, history };
+            let source = RecoveryOptionSource::BackupAndChangeLog {
+                backup,
+                history,
+                is_downloaded,
+            };
             RecoveryOption::new(source, Some(revision), verdict)
         };
         let logged = last.to.last_complete_revision();
@@ -178,7 +193,7 @@ impl BackupRecoveryOptions {
         }
         if reached > reference.revision {
             reference.source.point = Some(PointInTimeRevision {
-                repository: root.into(),
+                repository: root,
                 incarnation: history,
                 revision: reached,
             });
@@ -202,8 +217,8 @@ impl BackupRecoveryOptions {
 
 /// Finds the segments that continue a backup. If etcd was restored to that backup, several
 /// incarnations continue it, and the newest one has the cluster's last state.
-fn find_continuation(reference: &ReferenceBackup) -> Option<LogContinuation> {
-    let ReferenceBackup { source, log, .. } = reference;
+fn find_continuation(reference: &ReferenceBackup, log: &ChangeLog) -> Option<LogContinuation> {
+    let source = &reference.source;
     let end = LogPosition::end_of(reference.revision);
     let segments = log.list_segments().ok()?;
     let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();

@@ -22,6 +22,9 @@ pub enum RecoveryOptionSource {
         /// The incarnation number in the change log.
         #[serde(skip)]
         history: u64,
+        /// Whether the change log is in the backup's own directory.
+        #[serde(skip)]
+        is_downloaded: bool,
     },
 }
 

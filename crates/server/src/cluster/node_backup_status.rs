@@ -1,6 +1,7 @@
 //! Reports the server's state in its node's `NodeBackup`, and emits Events for failures and
 //! recoveries. Backups continue during an API server outage, and the status catches up afterward.
 
+use super::recovery_point_status;
 use crate::backup_plan::BackupPlan;
 use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
 use crate::state::{AdditionalEtcdState, RunStats, ServerState, ServerStatus};
@@ -32,6 +33,7 @@ use std::time::Duration;
 // The CRD does not allow more entries.
 const _: () = assert!(MAX_LISTED_BACKUPS <= MAX_NODE_BACKUP_ENTRIES);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const CRD_RECHECK_INTERVAL: Duration = Duration::from_secs(30 * 60);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
@@ -59,6 +61,7 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
         published_removals: 0,
     };
     let mut scans = state.subscribe_to_scans();
+    let mut outdated_crd_at: Option<std::time::Instant> = None;
     let mut retry = FIRST_RETRY;
     loop {
         if !state.is_active() {
@@ -69,7 +72,10 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
             continue;
         }
         let view = state.status(Timestamp::now());
-        let (status, attempts) = (build_status(&view), view.attempts);
+        let (mut status, attempts) = (build_status(&view), view.attempts);
+        status
+            .recovery_point
+            .take_if(|_| outdated_crd_at.is_some_and(|at| at.elapsed() < CRD_RECHECK_INTERVAL));
         let writing = async {
             writer.write(status).await?;
             writer.publish_removals(&attempts).await;
@@ -83,7 +89,12 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
                 }
             }
             Err(error) => {
-                let problem = api_error_message(&error);
+                let mut problem = api_error_message(&error);
+                // Server-side apply rejects the whole status if the CRD lacks one field.
+                if problem.contains(".recoveryPoint") {
+                    outdated_crd_at = Some(std::time::Instant::now());
+                    problem += "; omitting the recovery point until the CRDs are updated";
+                }
                 tracing::warn!(
                     retry_s = retry.as_secs(),
                     "cannot update NodeBackup/{}: {problem}; backups are not affected",
@@ -150,6 +161,7 @@ impl NodeBackupWriter {
             (backup_event(before, &status), backup_reasons),
             (drill_event(before, &status), (DrillFailed, DrillRecovered)),
             (upload_event(before, &status), upload_reasons),
+            (change_upload_event(before, &status), upload_reasons),
             (offsite_loss_event(before, &status), loss_reasons),
         ] {
             match event {
@@ -188,6 +200,13 @@ fn is_current(written: &NodeBackupStatus, status: &NodeBackupStatus) -> bool {
     let mut status = status.clone();
     if let Some(log) = status.change_log.as_mut().filter(|_| is_recent) {
         log.until = until(written);
+    }
+    let points = written
+        .recovery_point
+        .as_ref()
+        .zip(status.recovery_point.as_ref());
+    if points.is_some_and(|(old, new)| recovery_point_status::is_recent(old, new)) {
+        status.recovery_point.clone_from(&written.recovery_point);
     }
     *written == status
 }
@@ -237,6 +256,29 @@ fn upload_event(
             let note = format!("backup {} was uploaded to {}", newest.name, offsite.url);
             Some(StatusEvent::Recovered(note))
         }
+    }
+}
+
+/// Returns the event to publish when change uploads start failing or recover.
+fn change_upload_event(
+    before: Option<&NodeBackupStatus>,
+    after: &NodeBackupStatus,
+) -> Option<StatusEvent> {
+    let was_failing = before
+        .and_then(|status| status.recovery_point.as_ref()?.upload_problem.as_ref())
+        .is_some();
+    let point = after
+        .recovery_point
+        .as_ref()
+        .filter(|point| point.continuous)?;
+    match (was_failing, &point.upload_problem) {
+        (false, Some(problem)) => Some(StatusEvent::Failed(format!(
+            "cannot upload changes: {problem}"
+        ))),
+        (true, None) => Some(StatusEvent::Recovered(
+            "change uploads have recovered".into(),
+        )),
+        _ => None,
     }
 }
 
@@ -311,6 +353,10 @@ fn build_status(view: &ServerStatus) -> NodeBackupStatus {
         volume: None,
         offsite: offsite_status(view),
         drill: drill_status(view),
+        recovery_point: settings.and(recovery_point_status::build(
+            &view.recovery_points,
+            Timestamp::now(),
+        )),
         next_upgrade: next_upgrade(view),
         former_clusters: previous_cluster_statuses(view),
         other_etcds: view

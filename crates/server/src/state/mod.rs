@@ -6,6 +6,11 @@
 mod defrag;
 pub(crate) mod drill;
 pub(crate) mod inventory;
+#[cfg_attr(
+    not(all(feature = "offsite", feature = "kubernetes")),
+    allow(dead_code)
+)]
+pub(crate) mod recovery_points;
 pub(crate) mod upgrade_readiness;
 #[cfg_attr(not(feature = "offsite"), allow(dead_code))]
 pub(crate) mod uploads;
@@ -29,6 +34,7 @@ use policy::retention::tiers::{TieredBackupCost, TieredRetentionSettings};
 use policy::schedule::freshness::Freshness;
 use recovery::JournalFile;
 use recovery::journal::OperationStep;
+use recovery_points::{CheckedLog, LogProgress, RecoveryPoints};
 use repository::change_log::ChangeLog;
 use repository::directory::disk_usage::DiskUsageAccumulator;
 use repository::directory::{Repository, RepositoryError};
@@ -116,6 +122,7 @@ pub(crate) struct ServerStatus {
     pub(crate) offsite: Option<(OffsiteState, Option<Timestamp>)>,
     pub(crate) change_log_problem: Option<String>,
     pub(crate) defragmentation: LastDefragmentation,
+    pub(crate) recovery_points: RecoveryPoints,
     pub(crate) drills: DrillState,
     pub(crate) next_upgrade: Option<UpgradeReadiness>,
 }
@@ -126,6 +133,9 @@ pub(crate) struct ServerState {
     pub(crate) plan: watch::Sender<BackupPlan>,
     /// Changes when an on-demand backup is requested.
     pub(crate) requests: watch::Sender<u64>,
+    /// Wakes the uploader when continuous off-site backup needs a new base.
+    #[cfg(feature = "offsite")]
+    pub(crate) upload_requests: Notify,
     /// Held during any change to the repository, such as a backup run or a repair.
     pub(crate) write_lock: Arc<tokio::sync::Mutex<()>>,
     standby: AtomicBool,
@@ -145,6 +155,10 @@ pub(crate) struct ServerState {
     pub(crate) source: watch::Sender<Option<policy::metadata::SnapshotSource>>,
     /// `None` until the first upgrade check succeeds.
     next_upgrade: Mutex<Option<UpgradeReadiness>>,
+    pub(crate) log_progress: watch::Sender<Option<LogProgress>>,
+    /// Follows `log_progress`, and is also refreshed after each scan. `None` on standby.
+    pub(crate) checked_log: watch::Sender<Option<CheckedLog>>,
+    recovery_points: Mutex<RecoveryPoints>,
     drills: Mutex<DrillState>,
     changed: Notify,
     /// Whether a scan of the repository has been attempted.
@@ -238,6 +252,15 @@ impl ServerState {
     pub(crate) fn record_additional_run(&self, name: &str, problem: Option<String>) {
         locked(&self.other_runs).insert(name.into(), problem);
         self.changed.notify_one();
+    }
+
+    pub(crate) fn update_recovery_points(&self, change: impl FnOnce(&mut RecoveryPoints)) {
+        change(&mut locked(&self.recovery_points));
+    }
+
+    /// Returns the interval of continuous off-site backup, if it is enabled.
+    pub(crate) fn change_upload_interval(&self) -> Option<Duration> {
+        Some(locked(&self.recovery_points).changes.as_ref()?.interval)
     }
 
     pub(crate) fn drills(&self) -> DrillState {
@@ -459,6 +482,7 @@ impl ServerState {
             }),
             change_log_problem: locked(&self.change_log_problem).clone(),
             defragmentation: self.defragment.last(),
+            recovery_points: locked(&self.recovery_points).clone(),
             drills: self.drills(),
             next_upgrade: locked(&self.next_upgrade).clone(),
             used_bytes: locked(&self.used).as_ref().map(|used| used.bytes),

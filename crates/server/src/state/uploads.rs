@@ -32,6 +32,8 @@ pub(crate) struct OffsiteCheckStatus {
     pub(crate) problem: Option<String>,
     /// The newest off-site backup from another server that uploads under the same names.
     pub(crate) other_server: Option<String>,
+    /// The last upload, if it is intact, has every change up to this time.
+    pub(crate) recovery_point: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Default)]

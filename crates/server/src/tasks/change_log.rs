@@ -5,6 +5,7 @@
 
 use crate::backup_plan::DEFAULT_ORIGIN;
 use crate::state::ServerState;
+use crate::state::recovery_points::LogProgress;
 use backup::change_feed::follower::{ChangeFeedConnection, ChangeFeedFollower};
 use backup::node_discovery::NodeDiscoveryOptions;
 use backup::stop_signal::{StopSignal, StopSignalMonitor};
@@ -20,6 +21,7 @@ use repository::directory::Repository;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 
 /// How often the server checks the member and polls for flush requests from commands.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the change log has to write its pending changes when the server stops.
 pub(crate) const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// No new merge starts after this long, so that pending changes are not held up.
+/// No new merge starts after this long, so that a backlog of merges is spread out.
 const MERGE_TIME_BUDGET: Duration = Duration::from_secs(10);
 /// The longest delay before a snapshot that a waiting command tolerates. Longer delays are reported
 /// to the command.
@@ -57,6 +59,8 @@ struct TaskState {
     /// A separate watchdog, so that a hang in this task does not fail backups.
     disk: DiskWatchdog,
     follower: Option<ChangeFeedFollower>,
+    /// Merges run in the background, so that no flush waits for one.
+    maintenance: Option<JoinHandle<Result<(), ChangeLogError>>>,
     /// The newest backup that the log has tried to read.
     backup: Option<String>,
     /// Why the log cannot continue without a snapshot.
@@ -106,7 +110,7 @@ impl ChangeLogTask<'_> {
             () = self.stop.wait() => false,
             () = self.finish.notified() => true,
         };
-        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, close_watch(&mut state)).await;
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, self.close_watch(&mut state)).await;
         if !is_finished {
             self.finish.notified().await;
         }
@@ -117,7 +121,7 @@ impl ChangeLogTask<'_> {
         loop {
             state.is_current = false;
             let Err(interruption) = self.follow(state).await;
-            close_watch(state).await;
+            self.close_watch(state).await;
             let (delay, problem) = match interruption {
                 Interruption::NotReady | Interruption::Failed(ChangeLogError::Stopped) => {
                     (POLL_INTERVAL, "the backup server is not ready".into())
@@ -175,6 +179,7 @@ impl ChangeLogTask<'_> {
         state: &mut TaskState,
     ) -> Result<std::convert::Infallible, Interruption> {
         let log = self.start_watch(state).await?;
+        let watch_opened_at = Timestamp::now();
         let mut flushed_at: Option<Instant> = None;
         let mut stalled_since: Option<Instant> = None;
         while self.state.is_active() {
@@ -184,16 +189,21 @@ impl ChangeLogTask<'_> {
                 break;
             };
             follower.set_excluded_prefixes(self.state.change_log_exclusions());
-            let stall = match follower.sync().await {
-                Ok(()) => None,
+            let interval = self
+                .state
+                .change_upload_interval()
+                .unwrap_or_else(flush_interval);
+            let is_due = flushed_at.is_none_or(|at| at.elapsed() >= interval);
+            flushed_at = flushed_at.filter(|_| !is_due).or(Some(Instant::now()));
+            let (checkpoint, stall) = match follower.sync(is_due).await {
+                Ok(checkpoint) => (checkpoint, None),
                 // The watch stays open. If the member is gone, the connection times out.
-                Err(error) if error.is_stalled_member() => Some(error),
+                Err(error) if error.is_stalled_member() => (None, Some(error)),
                 Err(error) => return Err(error.into()),
             };
-            let has_just_stalled = stall.is_some() && stalled_since.is_none();
+            let is_news = is_due || stall.is_some() != stalled_since.is_some();
             stalled_since = stall.as_ref().and(stalled_since.or(Some(Instant::now())));
-            let is_due = flushed_at.is_none_or(|at| at.elapsed() >= flush_interval());
-            if is_due || has_just_stalled || !requests.is_empty() {
+            if is_news || !requests.is_empty() {
                 warn_about_breaks(&follower.flush().await?);
                 let unrecorded = follower
                     .has_unrecorded_break()
@@ -201,28 +211,46 @@ impl ChangeLogTask<'_> {
                 let problem = stall.as_ref().map(problem_message).or(unrecorded);
                 answer_flush_requests(requests, problem, &state.disk).await;
             }
+            if is_news {
+                let incarnation = follower.incarnation();
+                self.state.log_progress.send_replace(Some(LogProgress {
+                    incarnation,
+                    watch_opened_at,
+                    checkpoint,
+                }));
+            }
+            // An election or a short defragmentation is not a problem.
+            let is_persistent = stalled_since.is_some_and(|at| at.elapsed() >= flush_interval());
+            self.report_maintenance(state, stall.filter(|_| is_persistent))
+                .await;
             if is_due {
-                flushed_at = Some(Instant::now());
-                let tidied = self.tidy(&log, &state.disk).await;
-                follower.resume();
                 (state.is_current, state.failures) = (true, 0);
-                // An election or a short defragmentation is not a problem.
-                let is_persistent =
-                    stalled_since.is_some_and(|at| at.elapsed() >= flush_interval());
-                match stall.filter(|_| is_persistent).map_or(tidied, Err) {
-                    Ok(()) => {
-                        state.logged = None;
-                        self.state.set_change_log_problem(None);
-                    }
-                    Err(ChangeLogError::Stopped) => {}
-                    Err(error) => self.report_problem(state, &error),
-                }
+                state
+                    .maintenance
+                    .get_or_insert_with(|| tokio::spawn(self.tidy(&log, &state.disk)));
             }
             if let Some(follower) = &mut state.follower {
-                follower.follow(POLL_INTERVAL).await?;
+                let until_due =
+                    interval.saturating_sub(flushed_at.map_or(interval, |at| at.elapsed()));
+                follower.follow(until_due.min(POLL_INTERVAL)).await?;
             }
         }
         Err(Interruption::NotReady)
+    }
+
+    /// Updates the reported problem once the maintenance has finished. A stall takes precedence.
+    async fn report_maintenance(&self, state: &mut TaskState, stall: Option<ChangeLogError>) {
+        let Some(task) = state.maintenance.take_if(|task| task.is_finished()) else {
+            return;
+        };
+        match stall.map_or(task.await.unwrap_or(Err(ChangeLogError::Stopped)), Err) {
+            Ok(()) => {
+                state.logged = None;
+                self.state.set_change_log_problem(None);
+            }
+            Err(ChangeLogError::Stopped) => {}
+            Err(error) => self.report_problem(state, &error),
+        }
     }
 
     /// Opens the log and imports the newest backup, unless it has already been read.
@@ -273,6 +301,10 @@ impl ChangeLogTask<'_> {
 
     /// Opens a watch that continues the log.
     async fn start_watch(&self, state: &mut TaskState) -> Result<ChangeLog, Interruption> {
+        // Reading a backup would fail while the maintenance holds the lock.
+        if let Some(maintenance) = state.maintenance.take() {
+            let _ = maintenance.await;
+        }
         let (repository, log) = self.open(state).await?;
         let (disk, monitor, now) = (state.disk.clone(), self.monitor(), Timestamp::now);
         let node = self.node.clone();
@@ -319,12 +351,36 @@ impl ChangeLogTask<'_> {
         Ok(log)
     }
 
-    async fn tidy(&self, log: &ChangeLog, disk: &DiskWatchdog) -> Result<(), ChangeLogError> {
+    fn tidy(
+        &self,
+        log: &ChangeLog,
+        disk: &DiskWatchdog,
+    ) -> impl Future<Output = Result<(), ChangeLogError>> + use<> {
         let log = log
             .clone()
             .with_excluded_prefixes(self.state.change_log_exclusions());
         let (reserve, until) = (self.node.reserve_bytes, Instant::now() + MERGE_TIME_BUDGET);
-        run_maintenance(&log, reserve, Timestamp::now, until, disk, &self.monitor()).await
+        let (disk, monitor) = (disk.clone(), self.monitor());
+        async move { run_maintenance(&log, reserve, Timestamp::now, until, &disk, &monitor).await }
+    }
+
+    /// Cancels the watch, and writes the changes that it has delivered.
+    async fn close_watch(&self, state: &mut TaskState) {
+        let Some(follower) = state.follower.take() else {
+            return;
+        };
+        match follower.close().await {
+            Ok(summary) => warn_about_breaks(&summary),
+            // The next attempt reads these changes again, and reports the problem if it persists.
+            Err(error) => {
+                tracing::debug!("cannot flush pending changes to the change log: {error}")
+            }
+        }
+        self.state.log_progress.send_modify(|progress| {
+            if let Some(progress) = progress {
+                progress.checkpoint = None;
+            }
+        });
     }
 
     fn monitor(&self) -> SharedMonitor {
@@ -350,18 +406,6 @@ impl ChangeLogTask<'_> {
         }
         state.logged = Some(problem.clone());
         self.state.set_change_log_problem(Some(problem));
-    }
-}
-
-/// Cancels the watch, and writes the changes that it has delivered.
-async fn close_watch(state: &mut TaskState) {
-    let Some(follower) = state.follower.take() else {
-        return;
-    };
-    match follower.close().await {
-        Ok(summary) => warn_about_breaks(&summary),
-        // The next attempt reads these changes again, and reports the problem if it persists.
-        Err(error) => tracing::debug!("cannot flush pending changes to the change log: {error}"),
     }
 }
 

@@ -3,5 +3,6 @@
 pub(crate) mod change_log;
 pub(crate) mod defrag;
 pub(crate) mod drill;
+pub(crate) mod recovery_point;
 pub(crate) mod scrub;
 pub(crate) mod upgrade_readiness;

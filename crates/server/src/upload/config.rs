@@ -9,12 +9,15 @@ use policy::schedule::cron::{ParseScheduleError, Schedule};
 use policy::schedule::uploads::ZonedSchedule;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Whether and how the server currently uploads backups.
 #[derive(Debug, Clone, Default)]
 pub enum UploadMode {
     #[default]
     Disabled,
+    /// The `OffsiteTarget` selects only other nodes, or has not been read yet.
+    NotSelected,
     Enabled(Arc<UploadPlan>),
     /// The `OffsiteTarget` is invalid.
     Invalid {
@@ -30,6 +33,8 @@ pub struct UploadPlan {
     pub keys: RecipientKeySource,
     pub schedule: ZonedSchedule,
     pub keep: OffsiteRetention,
+    /// The interval of continuous off-site backup.
+    pub changes: Option<Duration>,
 }
 
 /// The source of the public keys that off-site backups are encrypted to.
@@ -61,6 +66,20 @@ pub enum UploadScheduleError {
     Invalid(#[from] ParseScheduleError),
     #[error("{0:?} does not match any time in the next five years; use a different schedule")]
     NeverDue(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected a whole number of seconds from 1s to 60s, such as 10s")]
+pub struct InvalidChangeInterval;
+
+/// Parses the interval of continuous off-site backup.
+pub fn parse_change_interval(text: &str) -> Result<Duration, InvalidChangeInterval> {
+    let interval = text.parse::<jiff::SignedDuration>().ok();
+    let interval =
+        interval.filter(|own| (1..=60).contains(&own.as_secs()) && own.subsec_nanos() == 0);
+    interval
+        .map(jiff::SignedDuration::unsigned_abs)
+        .ok_or(InvalidChangeInterval)
 }
 
 /// Parses an upload schedule, rejecting one that never runs.

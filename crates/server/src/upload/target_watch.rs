@@ -1,7 +1,8 @@
 //! Watches the `OffsiteTarget` directly, so that no other component can redirect backups.
 
 use crate::upload::config::{
-    RecipientKeySource, UploadMode, UploadPlan, UploadScheduleError, parse_upload_schedule,
+    InvalidChangeInterval, RecipientKeySource, UploadMode, UploadPlan, UploadScheduleError,
+    parse_change_interval, parse_upload_schedule,
 };
 use cluster_api::offsite_target::{CopyLock, DEFAULT_UPLOAD_SCHEDULE, OffsiteTargetSpec};
 use cluster_client::watch::single_object::{WatchedObjectChange, watch_target};
@@ -57,7 +58,7 @@ impl TargetWatcher {
 
     fn plan(&self, spec: &OffsiteTargetSpec) -> UploadMode {
         if !spec.nodes.is_empty() && !spec.nodes.contains(&self.node) {
-            return UploadMode::Disabled;
+            return UploadMode::NotSelected;
         }
         match plan(spec, self.credentials.clone()) {
             Ok(plan) => UploadMode::Enabled(Arc::new(plan)),
@@ -88,6 +89,8 @@ enum InvalidTarget {
     Schedule(#[from] UploadScheduleError),
     #[error(transparent)]
     Recipients(#[from] EncryptionKeyError),
+    #[error("spec.changes: {0}")]
+    Changes(#[from] InvalidChangeInterval),
     #[error("spec.keep: {0}")]
     Keep(#[from] ParseOffsiteRetentionError),
     #[error(
@@ -143,6 +146,9 @@ fn plan(
         keys,
         schedule,
         keep,
+        changes: (!spec.changes.is_empty())
+            .then(|| parse_change_interval(&spec.changes))
+            .transpose()?,
     })
 }
 

@@ -32,6 +32,8 @@ const MAX_NAME_SKEW: SignedDuration = SignedDuration::from_hours(1);
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// How often the node checks that the store still has its backups, even with nothing to upload.
 const CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
+/// Limits the checks that continuous off-site backup can request while there is no new backup.
+const MIN_CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// The minimum time slice for uploading backups of previous clusters. Without it, a frequent
 /// schedule would keep them from ever finishing.
 const MIN_TIME_SLICE: Duration = Duration::from_secs(10 * 60);
@@ -99,7 +101,9 @@ impl Uploader {
         while !self.stop.is_requested() {
             let config = self.config.borrow_and_update().clone();
             match config {
-                UploadMode::Disabled => self.state.update_offsite(|state| *state = None),
+                UploadMode::Disabled | UploadMode::NotSelected => {
+                    self.state.update_offsite(|state| *state = None)
+                }
                 UploadMode::Invalid { url, problem } => {
                     let state = OffsiteState {
                         url,
@@ -147,6 +151,7 @@ impl Uploader {
         loop {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
+                () = self.state.upload_requests.notified() => {}
                 () = self.stop.wait() => return,
                 Ok(()) = config.changed() => return,
             }
@@ -264,6 +269,15 @@ impl Uploader {
         let copied_at = copied.as_ref().map(|copied| copied.copied_at);
         let copied = copied.and_then(|copied| parse_backup_time(&copied.name));
         let newest = newest.filter(|_| self.state.is_active())?;
+        if status
+            .recovery_points
+            .changes
+            .is_some_and(|changes| changes.needs_backup_upload)
+            && (copied != Some(newest)
+                || listed_at.is_none_or(|at| now.duration_since(at).abs() >= MIN_CHECK_INTERVAL))
+        {
+            return Some(DueAction::Upload);
+        }
         // If the clock was ever ahead, backup names stay ahead until real time catches up.
         let (newest, copied) = match started_at {
             Some(started_at) if newest.duration_since(started_at) > MAX_NAME_SKEW => {
@@ -374,6 +388,7 @@ fn check_status(health: &OffsiteHealth) -> OffsiteCheckStatus {
         lost: health.lost.len() as u64,
         problem: health.problem(Timestamp::now()),
         other_server: health.other_server.clone(),
+        recovery_point: health.recovery_point,
     }
 }
 

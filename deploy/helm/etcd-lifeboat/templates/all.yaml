@@ -883,6 +883,67 @@ spec:
                   none.
                 nullable: true
                 type: string
+              recoveryPoint:
+                description: The measured recovery points, on the node and off-site.
+                nullable: true
+                properties:
+                  continuous:
+                    description: Whether continuous off-site backup is enabled on this node.
+                    type: boolean
+                  heartbeatProblem:
+                    description: A human-readable description of why the last heartbeat request failed.
+                    nullable: true
+                    type: string
+                  local:
+                    description: What the node's own disk can restore.
+                    properties:
+                      time:
+                        description: Every change up to this time can be restored. It is omitted if it is unknown.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      worstAgeSeconds:
+                        description: The highest age that the recovery point has reached since worstSince.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
+                  measuredAt:
+                    description: |-
+                      The time of this measurement. It is refreshed every minute on a node that uploads changes,
+                      and every five minutes on other nodes.
+                    format: date-time
+                    type: string
+                  offsite:
+                    description: |-
+                      What the node's uploads can restore. Events, Leases and status updates can be up to two
+                      minutes older.
+                    properties:
+                      time:
+                        description: Every change up to this time can be restored. It is omitted if it is unknown.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      worstAgeSeconds:
+                        description: The highest age that the recovery point has reached since worstSince.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
+                  uploadProblem:
+                    description: A human-readable description of why changes cannot be uploaded.
+                    nullable: true
+                    type: string
+                  uploading:
+                    description: Whether this node is currently responsible for uploading changes.
+                    type: boolean
+                  worstSince:
+                    description: |-
+                      The start of the period that the worst ages cover: 24 hours ago, or when the backup server
+                      started.
+                    format: date-time
+                    type: string
+                type: object
               schedule:
                 description: The schedule that the backup server is using.
                 type: string
@@ -1076,6 +1137,12 @@ spec:
               The destination, encryption keys, schedule and retention policy for off-site
               backups.
             properties:
+              changes:
+                description: |-
+                  The interval at which the change log is uploaded, from 1s to 60s. Setting it enables
+                  continuous off-site backup; 10s is recommended. By default, only backups are uploaded.
+                pattern: ^(([1-9]|[1-5][0-9]|60)s|1m)?$
+                type: string
               keep:
                 description: |-
                   The retention policy for off-site backups. If keep is omitted, 48 hourly, 14 daily, 8 weekly
@@ -2754,6 +2821,39 @@ spec:
       for: 10m
       labels:
         severity: warning
+    - expr: >-
+        group by (cluster, instance) (etcd_lifeboat_offsite_changes_uploading) or 0 *
+        group by (cluster, instance) (etcd_lifeboat_enabled)
+      record: instance:etcd_lifeboat_offsite_changes_uploading:present
+    - alert: EtcdLifeboatContinuousBackupBehind
+      annotations:
+        description: >-
+          No node has reported a recent off-site recovery point. Check that etcd has
+          quorum and that the backup server on the leader's node is running, and then check its
+          logs.
+        runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatcontinuousbackupbehind" | quote }}
+        summary: Continuous off-site backup of etcd is more than 5 minutes behind
+      expr: >-
+        time() - max by (cluster)
+        (last_over_time(etcd_lifeboat_recovery_point_timestamp_seconds{location="offsite"}[1d])) > 300 and max by (cluster)
+        (last_over_time(instance:etcd_lifeboat_offsite_changes_uploading:present[1d])) == 1
+      for: 5m
+      labels:
+        severity: warning
+    - alert: EtcdLifeboatHeartbeatFailing
+      annotations:
+        description: >-
+          Requests to HEARTBEAT_URL are failing, so the external monitoring service may
+          report an outage. Check the etcd-lifeboat logs on the node for the cause. Backups
+          are not affected.
+        runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatheartbeatfailing" | quote }}
+        summary: Heartbeat requests from {{ `{{` }} $labels.instance }} are failing
+      expr: >-
+        increase(etcd_lifeboat_heartbeats_total{outcome="failure"}[4m]) > 0 unless
+        ignoring (outcome) increase(etcd_lifeboat_heartbeats_total{outcome="success"}[4m]) > 0
+      for: 5m
+      labels:
+        severity: warning
     - alert: EtcdLifeboatBackupFailing
       annotations:
         description: >-
@@ -3130,6 +3230,100 @@ data:
           ]
         },
         {
+          "id": 13,
+          "title": "Recovery point age (RPO)",
+          "type": "timeseries",
+          "description": "How much recent data a restore would lose, using the best of the selected nodes. Includes the time since the last scrape. Unknown recovery points are omitted.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${datasource}"
+          },
+          "gridPos": {
+            "x": 0,
+            "y": 5,
+            "w": 16,
+            "h": 8
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "s",
+              "noValue": "unknown",
+              "color": {
+                "mode": "palette-classic"
+              }
+            },
+            "overrides": []
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "datasource": {
+                "type": "prometheus",
+                "uid": "${datasource}"
+              },
+              "expr": "time() - max by (cluster) (etcd_lifeboat_recovery_point_timestamp_seconds{instance=~\"$instance\",location=\"local\"} > 0)",
+              "legendFormat": "local {{ `{{` }}cluster}}"
+            },
+            {
+              "refId": "B",
+              "datasource": {
+                "type": "prometheus",
+                "uid": "${datasource}"
+              },
+              "expr": "time() - max by (cluster) (etcd_lifeboat_recovery_point_timestamp_seconds{instance=~\"$instance\",location=\"offsite\"} > 0)",
+              "legendFormat": "off-site {{ `{{` }}cluster}}"
+            }
+          ]
+        },
+        {
+          "id": 14,
+          "title": "Worst recovery point age (24 hours)",
+          "type": "stat",
+          "description": "Highest age in the last 24 hours, or since the backup server started, on the best node. With continuous backup, the off-site value covers every node that has uploaded changes.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${datasource}"
+          },
+          "gridPos": {
+            "x": 16,
+            "y": 5,
+            "w": 8,
+            "h": 8
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "s",
+              "noValue": "unknown",
+              "color": {
+                "mode": "palette-classic"
+              }
+            },
+            "overrides": []
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "datasource": {
+                "type": "prometheus",
+                "uid": "${datasource}"
+              },
+              "expr": "min by (cluster) (etcd_lifeboat_recovery_point_worst_age_seconds{instance=~\"$instance\",location=\"local\"} > 0)",
+              "legendFormat": "local {{ `{{` }}cluster}}",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "datasource": {
+                "type": "prometheus",
+                "uid": "${datasource}"
+              },
+              "expr": "max by (cluster) (etcd_lifeboat_recovery_point_worst_age_seconds{instance=~\"$instance\",location=\"offsite\"} > 0 and ignoring (location) etcd_lifeboat_offsite_changes_uploading) or min by (cluster) (etcd_lifeboat_recovery_point_worst_age_seconds{instance=~\"$instance\",location=\"offsite\"} > 0)",
+              "legendFormat": "off-site {{ `{{` }}cluster}}",
+              "instant": true
+            }
+          ]
+        },
+        {
           "id": 5,
           "title": "Backup attempts",
           "type": "timeseries",
@@ -3140,7 +3334,7 @@ data:
           },
           "gridPos": {
             "x": 0,
-            "y": 5,
+            "y": 13,
             "w": 12,
             "h": 8
           },
@@ -3173,7 +3367,7 @@ data:
           },
           "gridPos": {
             "x": 12,
-            "y": 5,
+            "y": 13,
             "w": 12,
             "h": 8
           },
@@ -3206,7 +3400,7 @@ data:
           },
           "gridPos": {
             "x": 0,
-            "y": 13,
+            "y": 21,
             "w": 12,
             "h": 8
           },
@@ -3244,7 +3438,7 @@ data:
           },
           "gridPos": {
             "x": 12,
-            "y": 13,
+            "y": 21,
             "w": 12,
             "h": 8
           },
@@ -3286,7 +3480,7 @@ data:
           },
           "gridPos": {
             "x": 0,
-            "y": 21,
+            "y": 29,
             "w": 12,
             "h": 8
           },
@@ -3319,7 +3513,7 @@ data:
           },
           "gridPos": {
             "x": 12,
-            "y": 21,
+            "y": 29,
             "w": 12,
             "h": 8
           },
@@ -3352,7 +3546,7 @@ data:
           },
           "gridPos": {
             "x": 0,
-            "y": 29,
+            "y": 37,
             "w": 12,
             "h": 5
           },
@@ -3386,7 +3580,7 @@ data:
           },
           "gridPos": {
             "x": 12,
-            "y": 29,
+            "y": 37,
             "w": 12,
             "h": 8
           },

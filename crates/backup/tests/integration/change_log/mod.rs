@@ -224,6 +224,39 @@ fn one_process_writes() {
     ));
 }
 
+#[test]
+fn new_changes_do_not_wait_for_a_merge() {
+    /// Logs new changes whenever the merge has written a block.
+    struct DuringMerge(repository::change_log::ChangeLog);
+    impl disk::progress::ProgressMonitor for DuringMerge {
+        fn step(&self, _: &'static str, _: u64) {}
+        fn advance(&self, _: u64) -> std::ops::ControlFlow<()> {
+            take(&self.0, &database(70), 70).unwrap();
+            std::ops::ControlFlow::Continue(())
+        }
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_in(dir.path());
+    for minute in [5, 10, 65] {
+        let writer = log
+            .writer(Some(1), at(minute), Arc::new(NoopMonitor))
+            .unwrap();
+        let origin = repository::change_log::SnapshotClusterAndTime {
+            cluster_id: 7,
+            at: at(minute),
+        };
+        writer
+            .publish(writer.stage(&database(minute), &origin).unwrap())
+            .unwrap();
+    }
+    log.writer(Some(1), at(65), Arc::new(DuringMerge(log.clone())))
+        .unwrap()
+        .maintain()
+        .unwrap();
+    assert_eq!(log.list_segments().unwrap().len(), 3);
+    assert_log_intact(&log, 70);
+}
+
 /// Drops a file from the page cache, so that the next read goes to the disk.
 fn forget_cached(file: &Path) {
     let file = std::fs::File::open(file).unwrap();

@@ -74,16 +74,16 @@ impl WatchedLog {
     fn replay(&self) -> Result<ChangeFeedFollower, ChangeLogError> {
         self.runtime.block_on(async {
             let mut follower = self.connect().await.replay().await?;
-            follower.sync().await?;
+            follower.sync(true).await?;
             Ok(follower)
         })
     }
 
     fn flush(&self, follower: &mut ChangeFeedFollower) {
         // On a loaded machine, the quorum check can time out.
-        wait_until(|| match self.runtime.block_on(follower.sync()) {
+        wait_until(|| match self.runtime.block_on(follower.sync(true)) {
             Err(error) if error.is_stalled_member() => false,
-            synced => synced.map(|()| true).unwrap(),
+            synced => synced.map(|_| true).unwrap(),
         });
         self.runtime.block_on(follower.flush()).unwrap();
     }
@@ -239,7 +239,7 @@ fn a_reconnect_verifies_that_the_history_continues() {
     server.restart(&binaries);
     write(&server, b"original", 1);
     // The old watch has ended, even though its client can reach the member again.
-    assert!(watched.runtime.block_on(follower.sync()).is_err());
+    assert!(watched.runtime.block_on(follower.sync(true)).is_err());
     watched.flush(&mut watched.replay().unwrap());
     let before = segments(&watched.log());
     // The rebuilt cluster has the same ID, and passes through the same revisions.
@@ -360,7 +360,7 @@ fn lost_quorum_is_reported_and_lease_lookup_is_not_retried() {
     // The follower has not noticed the loss yet, so it asks for the lease.
     let follow = follower.follow(Duration::from_secs(1));
     watched.runtime.block_on(follow).unwrap();
-    let error = watched.runtime.block_on(follower.sync()).unwrap_err();
+    let error = watched.runtime.block_on(follower.sync(true)).unwrap_err();
     assert!(matches!(error, ChangeLogError::NoQuorum), "{error}");
     watched.runtime.block_on(follower.flush()).unwrap();
     let (newest, _) = segments(&watched.log()).pop().unwrap();

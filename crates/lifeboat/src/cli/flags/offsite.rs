@@ -28,6 +28,10 @@ pub(crate) struct OffsiteArgs {
         requires = "offsite"
     )]
     offsite_schedule: String,
+    /// Also upload the change log at this interval, from 1s to 60s. With 10s, changes are off-site
+    /// within 15 seconds [default: upload only backups]
+    #[arg(long, value_name = "INTERVAL", requires = "offsite", value_parser = server::parse_change_interval)]
+    offsite_changes: Option<std::time::Duration>,
     /// Number of hourly, daily, weekly and monthly off-site backups to retain
     #[arg(long, value_name = "PERIODS", default_value_t, requires = "offsite")]
     offsite_keep: OffsiteRetention,
@@ -77,6 +81,7 @@ impl OffsiteArgs {
             keys,
             schedule: schedule.map_err(|error| format!("--offsite-schedule: {error}"))?,
             keep: self.offsite_keep,
+            changes: self.offsite_changes,
         })))
     }
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod terminal;
 
-use crate::cli::backup_source::{RollForwardArgs, SourceArgs};
+use crate::cli::backup_source::{Changes, RollForwardArgs, SourceArgs};
 use crate::cli::color::Painter;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::etcd_connection::UserArgs;
@@ -45,7 +45,8 @@ Examples:
   etcd-lifeboat cluster-restore latest --without node2,node3
   etcd-lifeboat cluster-restore latest --at 2026-11-22T03:15:00Z --without node2,node3
   etcd-lifeboat cluster-restore --from-this-disk --without node2,node3 --dry-run
-  etcd-lifeboat cluster-restore s3://backups/prod --offsite-key key.txt --without node1,node2,node3
+  etcd-lifeboat cluster-restore s3://backups/prod --newest --offsite-key key.txt \\
+      --without node1,node2,node3
   etcd-lifeboat cluster-restore --continue
   etcd-lifeboat cluster-restore --join
 
@@ -56,8 +57,8 @@ pub(crate) struct Args {
     #[arg(value_name = "BACKUP", group = "action")]
     backup: Option<String>,
     /// Restore the most recent recoverable state. Considers this node's database, WAL, backups and
-    /// change log
-    #[arg(long, group = "action")]
+    /// change log or, with an off-site URL, the most recent uploaded changes
+    #[arg(long, conflicts_with_all = ["from_this_disk", "stand_down", "join", "continue", "resume", "rollback", "output", "moment", "to_revision", "restore_id"])]
     newest: bool,
     /// Restore from this node's own database, replaying as much of the WAL as possible
     #[arg(long, group = "action")]
@@ -256,8 +257,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .multi_node_restore(random_restore_id()?)
         .map_err(usage_error)?;
     let backup = args.backup.as_deref();
-    let backup = backup.map(|text| args.source.download_if_url(text, &args.backup_path, target));
-    let backup = backup.transpose()?;
+    let changes = Changes::from_flags(target, args.newest);
+    let backup = backup.map(|text| {
+        args.source
+            .download_if_url(text, &args.backup_path, changes)
+    });
+    let (backup, target) = backup.transpose()?.unzip();
+    let target = target.flatten();
     let runtime = runtime()?;
     let node = LocalNode::load(&args.backup_path, (backup.as_deref(), target), user.clone());
     let node = runtime.block_on(node);

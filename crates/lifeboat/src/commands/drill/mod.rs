@@ -3,7 +3,7 @@
 #[cfg(feature = "offsite")]
 mod fleet;
 
-use crate::cli::backup_source::{RollForwardArgs, SourceArgs};
+use crate::cli::backup_source::{Changes, RollForwardArgs, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::etcd_connection::UserArgs;
 use crate::cli::output::{self, Format, one_line};
@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Backup to test: a backup name, `latest`, a path, or the URL of an off-site backup
     #[arg(value_name = "BACKUP", default_value = LATEST)]
     backup: String,
+    /// With an off-site URL, include the most recent uploaded changes
+    #[arg(long, conflicts_with_all = ["moment", "to_revision"])]
+    newest: bool,
     /// etcd binary to start [default: this node's own etcd, or else the one in PATH]
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
@@ -115,7 +118,7 @@ fn run_one(args: &Args, drill: &LocalDrill, parent: &Path) -> anyhow::Result<Dri
             args.backup.as_ref(),
             &args.backup_path,
             scratch.path(),
-            target,
+            Changes::from_flags(target, args.newest),
         )
     };
     let mut report = DrillReport::new("at the given URL");

@@ -5,12 +5,15 @@ use super::raw_keys::{
     RawArgs, base64, describe_key_range, escape_bytes, key_range, open_key_state,
     parse_point_in_time,
 };
+use crate::cli::backup_source::Changes;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs,
 };
 use anyhow::ensure;
+use queries::PointInTime;
 use queries::{GetQuery, QueryError};
+use restore::RecoveryTarget;
 use serde_json::json;
 use std::io::Write;
 
@@ -33,6 +36,9 @@ pub(crate) struct Args {
     objects: ObjectSelectorArgs,
     #[command(flatten)]
     point: PointInTimeArgs,
+    /// With an off-site URL, include the most recent uploaded changes
+    #[arg(long, requires = "from", conflicts_with_all = ["at", "at_revision"])]
+    newest: bool,
     #[command(flatten)]
     show: ObjectOutputArgs,
     #[command(flatten)]
@@ -45,23 +51,29 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    let changes = args.point.changes(Changes::from_flags(None, args.newest))?;
     if args.raw.raw {
-        return get_raw(&args);
+        return get_raw(&args, changes);
     }
-    let (history, snapshot) = args.source.open()?;
-    if snapshot.is_some() && args.point.at.is_some() {
+    let (history, _download) = args.source.open(changes)?;
+    if history.repository().is_none() && args.point.at.is_some() {
         return Err(QueryError::TimeInSnapshot.into());
     }
     // A relative time is evaluated again afterward, so that it includes the changes just recorded.
     history.catch_up(args.point.point_in_time()?.time());
     let query = GetQuery {
         objects: args.objects.to_selector(DEFAULT_NAMESPACE),
-        at: args.point.point_in_time()?,
+        at: match changes {
+            Changes::Until(RecoveryTarget::Time(time)) if args.source.from.is_some() => {
+                PointInTime::Time(time)
+            }
+            _ => args.point.point_in_time()?,
+        },
     };
     object_output::objects(&history, &query, args.show, args.objects.is_single_object())
 }
 
-fn get_raw(args: &Args) -> anyhow::Result<u8> {
+fn get_raw(args: &Args, changes: Changes) -> anyhow::Result<u8> {
     let keys = &key_range(&args.objects.what, args.raw.prefix)?;
     let (input, format) = (&args.source, &args.show.output);
     ensure!(
@@ -71,7 +83,10 @@ fn get_raw(args: &Args) -> anyhow::Result<u8> {
         ),
         "with --raw, --output must be table, name or json"
     );
-    let from = input.from.as_deref().map(|from| (from, &input.source));
+    let from = input
+        .from
+        .as_deref()
+        .map(|from| (from, &input.source, changes));
     let point = parse_point_in_time(&args.point)?;
     let (state, _download) = open_key_state(keys, point, &input.backup_path, from)?;
     let (mut array, mut count) = (output::JsonArray::default(), 0u64);

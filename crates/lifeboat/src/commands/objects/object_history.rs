@@ -3,11 +3,13 @@
 use super::history_output::{self, HistoryFormat};
 use super::object_output::warning_printer;
 use super::raw_keys::{RawArgs, base64, escape_bytes, key_range};
+use crate::cli::backup_source::Changes;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_optional_time,
 };
 use jiff::Timestamp;
+use queries::QueryError;
 use queries::raw_keys::{KeyLog, KeyLogEntry};
 use queries::{ClusterHistory, LogQuery, ObjectSelector};
 use serde_json::{Value, json};
@@ -25,7 +27,7 @@ Examples:
   etcd-lifeboat history all -n shop --since 1h
   etcd-lifeboat history all -n shop --since yesterday --sum
   etcd-lifeboat history --raw /gateway/ --prefix --since 1h -p")]
-#[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "sum", "status", "from"])))]
+#[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "sum", "status"])))]
 pub(crate) struct Args {
     #[command(flatten)]
     objects: ObjectSelectorArgs,
@@ -69,7 +71,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return print_key_history(&args);
     }
     let query = flags.query(selector.to_selector(DEFAULT_NAMESPACE))?;
-    let (history, _download) = args.source.open()?;
+    let changes = Changes::Since(query.since.unwrap_or(Timestamp::MIN));
+    let (history, _download) = args.source.open(changes)?;
     history_output::print(flags.output, flags.patch, |sink| history.log(&query, sink))
 }
 
@@ -88,10 +91,18 @@ impl LogArgs {
 
 /// Prints the changes to raw keys, most recent first.
 fn print_key_history(args: &Args) -> anyhow::Result<u8> {
-    let (flags, root) = (&args.log, &args.source.backup_path);
+    let flags = &args.log;
     let since = parse_optional_time(flags.since.as_deref())?.unwrap_or(Timestamp::MIN);
     let keys = key_range(&args.objects.what, args.raw.prefix)?;
-    let mut log = KeyLog::open(root, &keys, since, flags.patch, &warning_printer())?;
+    let (history, _download) = args.source.open(Changes::Since(since))?;
+    let repository = history.repository().ok_or(QueryError::ChangesInSnapshot)?;
+    let mut log = KeyLog::open(
+        repository.root(),
+        &keys,
+        since,
+        flags.patch,
+        &warning_printer(),
+    )?;
     let is_json = !matches!(flags.output, HistoryFormat::Table);
     let (mut array, mut count) = (output::JsonArray::default(), 0u64);
     while let Some(change) = log.next_change()? {

@@ -1,11 +1,11 @@
 //! Selects and formats raw keys, for etcd without Kubernetes. Keys and values may contain
 //! arbitrary bytes.
 
-use crate::cli::backup_source::{ResolvedSource, SourceArgs};
+use crate::cli::backup_source::{Changes, ResolvedSource, SourceArgs};
 use crate::cli::output;
 use crate::commands::objects::object_output::warning_printer;
 use crate::commands::objects::selector_args::PointInTimeArgs;
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use queries::PointInTime;
@@ -60,19 +60,18 @@ pub(super) fn open_key_state(
     keys: &KeyRange,
     point: RequestedPoint,
     root: &Path,
-    from: Option<(&OsStr, &SourceArgs)>,
+    from: Option<(&OsStr, &SourceArgs, Changes)>,
 ) -> anyhow::Result<(PastKeyspace, Option<ResolvedSource>)> {
-    let Some((from, source)) = from else {
+    let Some((from, source, changes)) = from else {
         let state = PastKeyspace::from_directory(root, keys, point, &warning_printer())?;
         return Ok((state, None));
     };
-    ensure!(
-        point == RequestedPoint::Newest,
-        "--at and --at-revision cannot be used with --from: a backup or snapshot contains a \
-         single point in time"
-    );
-    let source = source.resolve(from, root, &std::env::temp_dir())?;
-    let state = PastKeyspace::from_snapshot(&source.selected.path, &warning_printer())?;
+    let (source, dir) = source.resolve_history(from, root, changes)?;
+    let state = match dir {
+        Some(dir) => PastKeyspace::from_directory(&dir, keys, point, &warning_printer())?,
+        None if point != RequestedPoint::Newest => bail!(queries::QueryError::TimeInSnapshot),
+        None => PastKeyspace::from_snapshot(&source.selected.path, &warning_printer())?,
+    };
     Ok((state, Some(source)))
 }
 

@@ -3,7 +3,7 @@
 use super::raw_keys::{
     describe_key_range, escape_bytes, key_range, open_key_state, parse_point_in_time,
 };
-use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::{Changes, SourceArgs};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output;
@@ -38,7 +38,7 @@ Examples:
   etcd-lifeboat restore-keys /gateway/ --prefix --from snapshot.db
 
 Exit codes: 0 success, 1 failure or some keys skipped due to concurrent writes, 2 usage error.")]
-#[command(group = clap::ArgGroup::new("state").required(true).args(["at", "at_revision", "from"]))]
+#[command(group = clap::ArgGroup::new("state").required(true).multiple(true).args(["at", "at_revision", "from"]))]
 pub(crate) struct Args {
     /// Key to restore
     #[arg(value_name = "KEY")]
@@ -107,7 +107,11 @@ impl KeyAction {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let node = args.node.options().map_err(usage_error)?;
     let keys = key_range(&[&args.name], args.prefix)?;
-    let from = args.from.as_deref().map(|from| (from, &args.download));
+    let changes = args.point.changes(Changes::None)?;
+    let from = args
+        .from
+        .as_deref()
+        .map(|from| (from, &args.download, changes));
     let (state, _download) = open_key_state(
         &keys,
         parse_point_in_time(&args.point)?,

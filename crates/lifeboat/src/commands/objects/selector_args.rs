@@ -1,7 +1,7 @@
 //! Defines the flags that select objects (as in `kubectl get`), a point in time and a source.
 
 use super::object_output::warning_printer;
-use crate::cli::backup_source::{ResolvedSource, SourceArgs};
+use crate::cli::backup_source::{Changes, ResolvedSource, SourceArgs};
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::LabelSelector;
 use kubernetes_objects::object_selection::parse_resource_args;
@@ -9,6 +9,7 @@ use policy::time_parser::parse_time;
 use queries::local::{LocalHistory, LocalHistoryOptions};
 use queries::{BEFORE_DELETION, ObjectSelector, PointInTime};
 use repository::directory::{DEFAULT_ROOT, Repository};
+use restore::RecoveryTarget;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -61,6 +62,16 @@ pub(crate) struct PointInTimeArgs {
 }
 
 impl PointInTimeArgs {
+    /// Returns the changes that an off-site source has to provide.
+    pub(super) fn changes(&self, default: Changes) -> anyhow::Result<Changes> {
+        Ok(match self.point_in_time()? {
+            PointInTime::BeforeDeletion => Changes::Since(Timestamp::MIN),
+            PointInTime::Time(time) => Changes::Until(RecoveryTarget::Time(time)),
+            PointInTime::Revision(revision) => Changes::Until(RecoveryTarget::Revision(revision)),
+            PointInTime::Newest => default,
+        })
+    }
+
     pub(crate) fn point_in_time(&self) -> anyhow::Result<PointInTime> {
         Ok(match (self.at.as_deref(), self.at_revision) {
             (Some(BEFORE_DELETION), _) => PointInTime::BeforeDeletion,
@@ -98,7 +109,7 @@ impl EtcdPrefixArgs {
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct HistorySourceArgs {
     /// Read from a single backup or snapshot. Accepts a backup name or path, `latest`, any etcd
-    /// snapshot file, or an off-site URL
+    /// snapshot file, or an off-site URL. Only a URL provides other points in time
     #[arg(long, value_name = "SOURCE")]
     pub(crate) from: Option<OsString>,
     /// Backup directory
@@ -116,7 +127,10 @@ pub(crate) struct HistorySourceArgs {
 
 impl HistorySourceArgs {
     /// Opens the history. A downloaded backup is removed when the returned `ResolvedSource` is dropped.
-    pub(super) fn open(&self) -> anyhow::Result<(LocalHistory, Option<ResolvedSource>)> {
+    pub(super) fn open(
+        &self,
+        changes: Changes,
+    ) -> anyhow::Result<(LocalHistory, Option<ResolvedSource>)> {
         let options = LocalHistoryOptions {
             encryption_config: self.encryption_config.clone(),
             ..self.prefix.options()
@@ -126,11 +140,15 @@ impl HistorySourceArgs {
             let history = LocalHistory::from_directory(repository, options, warning_printer());
             return Ok((history, None));
         };
-        let scratch = std::env::temp_dir();
-        let source = self.source.resolve(from, &self.backup_path, &scratch)?;
+        let (source, dir) = self
+            .source
+            .resolve_history(from, &self.backup_path, changes)?;
         source.explain_latest();
-        let history =
-            LocalHistory::from_snapshot(source.selected.path.clone(), options, warning_printer());
+        let (path, warn) = (source.selected.path.clone(), warning_printer());
+        let history = match dir {
+            Some(dir) => LocalHistory::from_directory(Repository::open(&dir)?, options, warn),
+            None => LocalHistory::from_snapshot(path, options, warn),
+        };
         Ok((history, Some(source)))
     }
 }

@@ -1,15 +1,18 @@
 //! Implements `etcd-lifeboat offsite fetch`.
 
 use super::destination_args::{DestinationArgs, FilterArgs};
-use crate::cli::offsite_download::{download, split_lineage};
+use crate::cli::offsite_download::{accept_newest, download};
 use crate::cli::verify_report::format_report;
 use crate::cli::{exit_code, output};
 use anyhow::Context;
 use disk::durable_file;
 use jiff::{Timestamp, Zoned};
 use offsite::catalog::resolve::BackupRequest;
+use offsite::changes::download::WantedChanges;
+use offsite::download::error::FetchError;
 use offsite::encryption::AgeIdentities;
 use offsite::select::downloader::{DownloadOptions, DownloadedBackup};
+use offsite::select::{backup_url::split_lineage, changes::DownloadedChanges};
 use policy::time_parser::parse_time;
 use repository::directory::Repository;
 use restore::LATEST;
@@ -40,6 +43,9 @@ pub(super) struct Args {
     /// 22:00" or 2026-11-22T03:15:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, &Zoned::now()))]
     not_after: Option<Timestamp>,
+    /// Also download the most recent uploaded changes, into the backup's directory
+    #[arg(long, conflicts_with = "not_after")]
+    newest: bool,
     /// Private key file for decrypting the backup
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
@@ -95,8 +101,28 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         signer: args.signer.as_deref(),
         to: &args.to,
     };
-    let DownloadedBackup { path, report, .. } = download(&args.name, &request, &*store, &options)?;
-    output::print(&format_report(&path.display().to_string(), &report));
-    hold_downloaded_backup(&args.to, &path);
-    Ok(exit_code::success_if(report.ok))
+    let mut outcome = DownloadedChanges::default();
+    let wanted = args.newest.then_some(WantedChanges::Until(None));
+    let changes = Some((wanted, &mut outcome));
+    let is_present = |error: &anyhow::Error| {
+        matches!(
+            error.downcast_ref(),
+            Some(FetchError::AlreadyDownloaded { .. })
+        )
+    };
+    let mut is_intact = true;
+    match download(&args.name, &request, &*store, &options, changes) {
+        Err(error) if args.newest && is_present(&error) => output::note(&error.to_string()),
+        downloaded => {
+            let DownloadedBackup { path, report, .. } = downloaded?;
+            output::print(&format_report(&path.display().to_string(), &report));
+            hold_downloaded_backup(&args.to, &path);
+            is_intact = report.ok;
+        }
+    }
+    if let Some(last) = accept_newest(outcome)? {
+        let flag = restore::RecoveryTarget::Revision(last).flag();
+        output::note(&format!("to include the changes, restore with {flag}"));
+    }
+    Ok(exit_code::success_if(is_intact))
 }

@@ -9,6 +9,7 @@ use offsite::catalog::Catalog;
 use offsite::catalog::restorability_report::{
     ClusterBackup, ListedHistory, PreviousCluster, RestorabilityReport, UnknownRestorabilityReason,
 };
+use offsite::changes::{overview::list_windows, selection::ChangeWindow};
 use offsite::download::backup::load_metadata;
 use offsite::encryption::AgeIdentities;
 use std::collections::BTreeMap;
@@ -78,6 +79,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Table => {
             Painter::stdout().columns(&table(&listing.backups), &["NOTE"])
                 + &history_table(&catalog, &listing.histories)
+                + &change_table(&list_windows(&*store, &catalog, &filter)?)
         }
     });
     Ok(exit_code::SUCCESS)
@@ -127,6 +129,36 @@ fn history_table(catalog: &Catalog, histories: &[ListedHistory<'_>]) -> String {
         "NODE",
         "LINEAGE",
     ];
+    format!("\n{}", output::table(header, rows))
+}
+
+fn change_table(windows: &[(usize, ChangeWindow)]) -> String {
+    if windows.is_empty() {
+        return String::new();
+    }
+    let rows = windows.iter().map(
+        |(
+            history,
+            ChangeWindow {
+                from,
+                to,
+                is_restorable,
+            },
+        )| {
+            [
+                history.to_string(),
+                format!("{:.0} to {:.0}", from.at, to.at),
+                format!("{} to {}", from.revision, to.revision),
+                if *is_restorable {
+                    "yes"
+                } else {
+                    "no: follows a gap"
+                }
+                .into(),
+            ]
+        },
+    );
+    let header = ["HISTORY", "CHANGES", "REVISIONS", "RESTORABLE"];
     format!("\n{}", output::table(header, rows))
 }
 

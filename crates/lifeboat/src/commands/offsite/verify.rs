@@ -4,6 +4,7 @@ use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::{exit_code, output};
 use jiff::Timestamp;
+use offsite::changes::overview::verify_newest;
 use offsite::decryption_test_record;
 use offsite::download::verify::verify;
 use offsite::encryption::AgeIdentities;
@@ -13,7 +14,8 @@ use text::escape::counted;
 
 /// Verify that off-site backups are intact and can be decrypted
 ///
-/// Reads each node's most recent off-site backup without writing anything to disk. On success,
+/// Reads each node's most recent off-site backup, and the changes uploaded since, without writing
+/// anything to disk. On success,
 /// records at the destination that the private key has been verified. `kubectl lifeboat status`
 /// shows a reminder if the key has not been verified in the last 180 days.
 #[derive(Debug, clap::Args)]
@@ -76,6 +78,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             }
         };
         rows.push([&copy.backup, copy.node(), &result].map(output::one_line));
+    }
+    let keys = (identities.as_ref(), args.signer.as_deref());
+    for (backup, result) in verify_newest(&*store, &catalog, &filter, keys) {
+        all_intact &= result.is_ok();
+        let result = result.map_or_else(
+            |error| format!("FAILED: {error}"),
+            |end| format!("intact up to {:.0} (revision {})", end.at, end.revision),
+        );
+        rows.push(
+            [&format!("changes after {}", backup.backup), "-", &result].map(output::one_line),
+        );
     }
     bar.finish();
     if expired > 0 {

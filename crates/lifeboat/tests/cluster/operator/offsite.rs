@@ -13,7 +13,7 @@ fn target(url: &str, key: &str) -> String {
 apiVersion: lifeboat.etcd.io/v1alpha1
 kind: OffsiteTarget
 metadata: {{name: default}}
-spec: {{url: \"{url}\", recipients: [\"{key}\"], schedule: \"@every 2s\"}}
+spec: {{url: \"{url}\", recipients: [\"{key}\"], schedule: \"@every 2s\", changes: 2s}}
 "
     )
 }
@@ -81,6 +81,16 @@ fn nodes_upload_to_the_target_and_report_failures() {
         let all = copies(&cluster);
         let is_copied = |copies: &Value| copies["lastCopied"]["name"].is_string();
         (all.len() == 2 && all.iter().all(is_copied)).then_some(())
+    });
+    wait_until("a measured recovery point", || {
+        let reports = get(&cluster, &["nodebackups"])?;
+        let mut points = reports["items"]
+            .as_array()?
+            .iter()
+            .map(|own| &own["status"]["recoveryPoint"]);
+        points
+            .any(|own| own["uploading"] == true && own["offsite"]["time"].is_string())
+            .then_some(())
     });
     let verify = [
         "offsite",

@@ -11,8 +11,9 @@ use test_support::etcd_server::TestEtcd;
 /// These start from an empty destination.
 const STORAGE_GUIDES: [&str; 4] = ["how-to/s3", "how-to/azure", "how-to/gcs", "how-to/nfs"];
 /// These assume that the reader has followed a storage guide.
-const OTHER_PAGES: [&str; 3] = [
+const OTHER_PAGES: [&str; 4] = [
     "how-to/offsite",
+    "how-to/continuous-backup",
     "how-to/immutable-backups",
     "runbooks/restore-offsite",
 ];

@@ -3,6 +3,7 @@
 
 mod advice;
 mod catalog;
+mod changes;
 mod fixture;
 mod lost_objects;
 mod manual;

@@ -454,6 +454,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
         &dir.path().join("backups"),
         &[
             "--schedule=@every 1s",
+            "--offsite-changes=1s",
             "--offsite",
             &format!("file://{}", at("copies")),
             "--offsite-recipients",

@@ -244,3 +244,58 @@ pub(crate) fn squeeze_container(nodes: &KubeadmFixture, node: &str, container: &
         .command(&["bash", "-c", squeeze, "squeeze", container]);
     command.spawn().unwrap()
 }
+
+/// Starts an S3 server on `store_node`, and enables continuous off-site backup to `s3://backups/prod`.
+/// The private key is `/root/key.txt` on that node. Call this before the installation, because the
+/// kubelet takes a minute to notice a new Secret, and then apply the returned `OffsiteTarget`.
+pub(crate) fn provide_bucket(
+    nodes: &KubeadmFixture,
+    gateway: &std::path::Path,
+    store_node: &str,
+) -> String {
+    let node = nodes.node(store_node);
+    std::fs::copy(gateway, node.root().join("root/s3")).unwrap();
+    node.run_ok(&["bash", "-euc", "mkdir -p /srv/s3/backups; /root/s3 --access test --secret test-secret --port :9000 posix /srv/s3 > /root/s3.log 2>&1 &"]).unwrap();
+    nodes.apply(&format!(
+        "{{apiVersion: v1, kind: Namespace, metadata: {{name: {NAMESPACE}}}}}"
+    ));
+    nodes.apply(&format!(
+        "
+apiVersion: v1
+kind: Secret
+metadata: {{name: etcd-lifeboat-offsite, namespace: {NAMESPACE}}}
+stringData:
+  AWS_ENDPOINT_URL: http://{}:9000
+  AWS_ACCESS_KEY_ID: test
+  AWS_SECRET_ACCESS_KEY: test-secret
+",
+        node.address()
+    ));
+    let key = nodes.cluster.dir().join("key.txt");
+    let public = nodes
+        .lifeboat(&["offsite", "keygen", key.to_str().unwrap()])
+        .stdout;
+    node.write("root/key.txt", &std::fs::read(key).unwrap())
+        .unwrap();
+    format!(
+        "
+apiVersion: lifeboat.etcd.io/v1alpha1
+kind: OffsiteTarget
+metadata: {{name: default}}
+spec: {{url: 's3://backups/prod', changes: 10s, recipients: [{}]}}
+",
+        String::from_utf8(public).unwrap().trim()
+    )
+}
+
+/// Waits until `status` reports that every change so far is off-site.
+pub(crate) fn wait_for_offsite_changes(nodes: &KubeadmFixture) {
+    let now = jiff::Timestamp::now().as_second();
+    wait_until("the off-site recovery point", || {
+        let status: Value =
+            serde_json::from_slice(&nodes.lifeboat(&["status", "-o", "json"]).stdout).ok()?;
+        let point = &status["recovery_points"][1];
+        let measured_at: jiff::Timestamp = point["measured_at"].as_str()?.parse().unwrap();
+        (measured_at.as_second() - point["age_seconds"].as_i64()? > now).then_some(())
+    });
+}

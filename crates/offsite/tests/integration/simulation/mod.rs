@@ -3,6 +3,7 @@
 //! `cargo xtask catalog` runs many more histories. A failure is reduced to a short list of events,
 //! which can be added to `scenarios.rs`.
 
+mod changes;
 mod destination;
 mod events;
 mod properties;

@@ -86,6 +86,10 @@ impl World {
         world
     }
 
+    pub(super) fn state(&self) -> &EtcdState {
+        &self.clusters[self.selected].state
+    }
+
     /// IDs are unordered, like random ones.
     fn new_id(&mut self) -> u64 {
         self.ids += 1;

@@ -2,7 +2,7 @@
 
 use crate::server::etcd_alerts::FAILURE_CODES;
 use crate::server::etcd_alerts::prometheus::{Config, Prometheus, require_mixin};
-use crate::support::kubeadm::steps::newest_is_proven;
+use crate::support::kubeadm::steps::{newest_is_proven, provide_bucket, wait_for_offsite_changes};
 use crate::support::kubeadm::{KubeadmFixture, REPOSITORY, wait_until};
 use crate::support::node::told;
 use jiff::{SignedDuration, Timestamp};
@@ -28,18 +28,8 @@ fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
     let Some(nodes) = KubeadmFixture::start(NODES.len(), NodeFilesystem::Ext4) else {
         return;
     };
-    let pki = nodes.node("node1").root().join("etc/kubernetes/pki/etcd");
-    let tls = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
-    let address = |node| format!("{}:2379", nodes.node(node).address());
-    let config = Config {
-        rule_files: vec![mixin],
-        targets: NODES.map(address).into(),
-        tls: tls.map(|name| pki.join(name)),
-        interval: "15s",
-    };
     let launcher = |program: &Path| nodes.cluster.command(program).unwrap();
-    let prometheus = Prometheus::start(&launcher, &config);
-
+    let prometheus = Prometheus::start(&launcher, &scrape_config(&nodes, mixin));
     nodes.install(&[]);
     nodes.wait_until_well(NODES.len());
     nodes.step("every node has a verified backup");
@@ -75,6 +65,65 @@ fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
     prometheus.assert_empty(&format!(
         r#"{handled}{{grpc_method="Snapshot",grpc_code!="OK"}} > 0"#
     ));
+    prometheus.assert_empty(r#"last_over_time(ALERTS{alertstate="firing"}[1d])"#);
+}
+
+fn scrape_config(nodes: &KubeadmFixture, mixin: std::path::PathBuf) -> Config {
+    let pki = nodes.node("node1").root().join("etc/kubernetes/pki/etcd");
+    let tls = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
+    let address = |node| format!("{}:2379", nodes.node(node).address());
+    Config {
+        rule_files: vec![mixin],
+        targets: NODES.map(address).into(),
+        tls: tls.map(|name| pki.join(name)),
+        interval: "15s",
+    }
+}
+
+/// Produces the request counts in docs/reference/benchmarks.md.
+#[test]
+#[ignore = "takes 30 minutes, unless overridden by LIFEBOAT_TEST_MINUTES"]
+fn continuous_backup_of_a_quiet_cluster_is_cheap_and_fires_no_etcd_alert() {
+    let minutes = std::env::var(MINUTES).map_or(30, |text| text.parse().expect(MINUTES));
+    let (Some(mixin), Some(gateway)) = (
+        require_mixin(),
+        test_support::kubernetes::binaries::require_tool("versitygw"),
+    ) else {
+        return;
+    };
+    let Some(nodes) = KubeadmFixture::start(NODES.len(), NodeFilesystem::Ext4) else {
+        return;
+    };
+    let launcher = |program: &Path| nodes.cluster.command(program).unwrap();
+    let prometheus = Prometheus::start(&launcher, &scrape_config(&nodes, mixin));
+    let target = provide_bucket(&nodes, &gateway, "node1");
+    nodes.install(&[]);
+    nodes.wait_until_well(NODES.len());
+    nodes.apply(&target);
+    wait_for_offsite_changes(&nodes);
+    let shell = |script: &str| nodes.node("node1").run_ok(&["bash", "-c", script]).unwrap();
+    let totals = || {
+        [
+            "grep -c 'PUT.*/h/recent/' /root/s3.log || true",
+            "grep -c 'list-type=2.*recent' /root/s3.log || true",
+            "find /srv/s3/backups/prod/lifeboat1/h/recent -type f -exec cat {} + | wc -c",
+        ]
+        .map(|script| shell(script).trim().parse::<f64>().unwrap())
+    };
+    let before = totals();
+    nodes.step("measuring");
+    std::thread::sleep(Duration::from_secs(60 * minutes));
+    let after = totals();
+    let [puts, lists, bytes] =
+        [0, 1, 2].map(|index| (after[index] - before[index]) * 60.0 / minutes as f64);
+    println!("per hour: {puts:.0} uploads, {lists:.0} listings of changes, {bytes:.0} bytes");
+    println!(
+        "{}{}",
+        shell("grep recent /root/s3.log"),
+        run(&nodes, &["status"])
+    );
+    // S3 charges 1 USD for 200,000 requests, which is 274 an hour for a month.
+    assert!(puts > 0.0 && lists > 0.0 && puts + 2.0 * lists < 200.0);
     prometheus.assert_empty(r#"last_over_time(ALERTS{alertstate="firing"}[1d])"#);
 }
 

@@ -1,0 +1,99 @@
+//! Measures the local recovery point. A checkpoint counts only if the change log leads to it from a
+//! verified backup.
+
+use crate::state::ServerState;
+use crate::state::inventory::RetainedBackup;
+use crate::state::recovery_points::{CheckedLog, LogProgress};
+use change_log::covered_until;
+use jiff::Timestamp;
+use repository::change_log::ChangeLog;
+use repository::directory::{Repository, file_names::snapshot_file};
+use std::sync::Arc;
+
+/// Measures after each checkpoint and each scan of the backup directory. Never returns.
+pub(crate) async fn measure(state: Arc<ServerState>) {
+    let (mut progress, mut scans) = (state.log_progress.subscribe(), state.subscribe_to_scans());
+    let mut logged_until = None;
+    loop {
+        tokio::select! {
+            _ = progress.changed() => {}
+            _ = scans.changed() => {}
+        }
+        let current = progress.borrow_and_update().filter(|_| state.is_active());
+        let status = state.status(Timestamp::now());
+        let backups = status.inventory.entries;
+        let with_quorum = backups.iter().find(|backup| backup.record.linearized);
+        let backed_up_until = with_quorum.map(|backup| backup.record.started_at);
+        let shared = state.clone();
+        let check = move || current.map(|current| (current, find_base(&shared, current, backups)));
+        let checked: Option<CheckedLog> = tokio::task::spawn_blocking(check).await.ok().flatten();
+        let checkpoint = current.and_then(|current| current.checkpoint);
+        logged_until = match checked {
+            Some((_, Some(_))) => checkpoint.map(|checkpoint| checkpoint.at).or(logged_until),
+            _ => None,
+        };
+        state.checked_log.send_replace(checked);
+        state.update_recovery_points(|points| {
+            let now = Timestamp::now();
+            // A time in the future comes from a clock that has since been corrected.
+            let past = |time: Option<Timestamp>| time.filter(|time| *time <= now);
+            points.measured_since = points.measured_since.or(checkpoint.map(|_| now));
+            points.local = past(logged_until).max(past(backed_up_until));
+            points
+                .worst_local
+                .track(points.measured_since.and(points.local), now);
+            if points.changes.is_none() {
+                points.offsite = past(
+                    status
+                        .offsite
+                        .and_then(|(own, _)| own.checked.recovery_point),
+                );
+                points.worst_offsite.track(points.offsite, now);
+            }
+        });
+    }
+}
+
+/// Returns the newest backup that the log has reached, if the log continues it without a gap.
+fn find_base(
+    state: &ServerState,
+    progress: LogProgress,
+    backups: Vec<RetainedBackup>,
+) -> Option<RetainedBackup> {
+    let log = ChangeLog::for_repository(&Repository::open(state.repository()).ok()?);
+    let names: Vec<_> = log
+        .live_segments(progress.incarnation)
+        .ok()?
+        .iter()
+        .map(|own| own.name)
+        .collect();
+    let logged = names.last().map(|last| last.to.last_complete_revision());
+    let end = logged.max(progress.checkpoint.map(|checkpoint| checkpoint.revision))?;
+    let backup = backups
+        .into_iter()
+        .find(|own| own.record.snapshot.reached_revision() <= end)?;
+    let revision = backup.record.snapshot.reached_revision();
+    if logged < Some(end) {
+        // Nothing has been logged since etcd was restored or compacted, so nothing can be compared.
+        let is_watched = backup.record.started_at >= progress.watch_opened_at;
+        return (revision == end && (is_watched || revision == 1)).then_some(backup);
+    }
+    let is_known = state
+        .checked_log
+        .borrow()
+        .as_ref()
+        .is_some_and(|(before, base)| {
+            before.incarnation == progress.incarnation
+                && base.as_ref().is_some_and(|base| base.name == backup.name)
+        })
+        && names
+            .iter()
+            .any(|name| (name.after.main() + 1..=name.to.main()).contains(&revision));
+    let snapshot = state
+        .repository()
+        .join(&backup.name)
+        .join(snapshot_file(&backup.name));
+    let is_continued = covered_until(&names, revision) >= end
+        && (is_known || log.continues_snapshot(&names, &snapshot));
+    is_continued.then_some(backup)
+}
