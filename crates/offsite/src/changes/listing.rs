@@ -5,13 +5,16 @@ use crate::format::{BundleKind, ChangeBundle, format_key_time};
 use crate::store::{Store, StoreError, StoredObject};
 use jiff::Timestamp;
 
+/// A bundle and a part number, with the object that holds that part.
+type ListedPart = ((ChangeBundle, u32), StoredObject);
+
 /// Lists the parts that expire at or after `from`, ordered by bundle and part number.
 pub(crate) fn list_parts(
     store: &dyn Store,
     cluster: u64,
     kinds: &[BundleKind],
     from: Timestamp,
-) -> Result<Vec<((ChangeBundle, u32), StoredObject)>, StoreError> {
+) -> Result<Vec<ListedPart>, StoreError> {
     let (mut parts, first) = (Vec::new(), format_key_time(from.max(Timestamp::UNIX_EPOCH)));
     for kind in kinds {
         let objects = store.list_from(&format!("{}/{cluster:016x}", kind.dir()), &first)?;
