@@ -104,6 +104,12 @@ fn a_destroyed_control_plane_is_restored_from_a_bucket() {
         "node1",
         "kubectl label node node{1,2,3} team=platform topology.kubernetes.io/zone=a; kubectl taint node node{1,2,3} dedicated=api:PreferNoSchedule",
     );
+    // After the zone label changes, kube-proxy 1.37 lacks its rule for the API server's Service.
+    ok(
+        &nodes,
+        "node1",
+        "kubectl -n kube-system delete pods -l k8s-app=kube-proxy",
+    );
     fill(
         &nodes,
         "node1",

@@ -1,6 +1,6 @@
 //! Calls the heartbeat URL, with the same proxy and certificate settings as uploads.
 //!
-//! Whoever knows the URL can silence the alarm, so no error may contain it.
+//! The URL is a credential that can suppress the alert, so error messages must not contain it.
 
 use super::http::{LastResponse, StoreConnector};
 use super::proxy::root_cause;
