@@ -209,19 +209,27 @@ fn lost_objects_are_replaced_and_hourly_bundles_outlive_recent_ones() {
     let (etcd, store) = (site.start_etcd(), site.store());
     let flags = [FAST[0], "--schedule=@hourly"];
     let server = site.serve(&etcd, "n1", &flags, |command| clock.show_to(command));
-    wait_for_point(&server, OFFSITE_POINT, clock.now());
+    // `Clock::now` rounds down, so a checkpoint after it could still precede the last write.
+    let settle = |clock: &Clock| {
+        wait_for_point(
+            &server,
+            OFFSITE_POINT,
+            clock.now() + jiff::SignedDuration::from_secs(1),
+        )
+    };
+    settle(&clock);
     fill_with_noise(&etcd, 3);
     let early = revision(&etcd);
-    wait_for_point(&server, OFFSITE_POINT, clock.now());
+    settle(&clock);
 
     std::fs::remove_dir_all(site.path("store").join(ROOT)).unwrap();
     clock.move_by(301);
     server.wait_for("recent uploads are missing");
-    wait_for_point(&server, OFFSITE_POINT, clock.now());
+    settle(&clock);
     site.assert_restores("URL --newest", &etcd, early);
 
     etcd.client().put(b"key", b"later");
-    wait_for_point(&server, OFFSITE_POINT, clock.now());
+    settle(&clock);
     clock.move_by(3600);
     let is_hourly = |own: &ChangeBundle| own.kind == BundleKind::Hourly && own.to.main() > early;
     wait_until("an hourly bundle", || {
@@ -231,7 +239,7 @@ fn lost_objects_are_replaced_and_hourly_bundles_outlive_recent_ones() {
         (server.log().matches("off-site backup uploaded").count() > 2).then_some(())
     });
     let last = etcd.client().put(b"key", b"after the last backup");
-    wait_for_point(&server, OFFSITE_POINT, clock.now());
+    settle(&clock);
     drop(server);
 
     // By the real clock, the cluster was lost five days ago.
