@@ -2,11 +2,14 @@
 //!
 //! A *bundle* is one uploaded segment, and a *chain* is the bundles of one server process. The
 //! pure modules make the decisions: [`schedule`] for nodes, and [`selection`] and [`retention`] for
-//! readers. The simulation in `tests/integration/simulation` checks these invariants:
+//! readers. They maintain these invariants:
 //!
 //! - A restore uses one backup and one chain, so it never mixes histories or signers.
 //! - Changes never decide which cluster history is selected. Only the catalog does.
 //! - A node reports a recovery point only if its own chain leads there from its own backup.
+//!
+//! The simulation in `tests/integration/simulation` checks the pure modules. It has no data, so only
+//! the tests with a real etcd check that [`download`] rejects a chain that does not match a backup.
 
 pub mod chain;
 pub mod download;

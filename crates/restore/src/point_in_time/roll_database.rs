@@ -172,10 +172,14 @@ fn unknown_key_caveat(
         .iter()
         .flat_map(|group| &group.providers);
     let mut known = providers.flat_map(|own| own.keys.iter().chain(&own.plugin));
-    (!known.any(|name| *name == used.key)).then(|| format!(
-"the change at revision {} is encrypted with {used}, which this backup does not contain. \
-             Unless the API server has that key, it cannot read the restored objects; use a \
-             newer backup or an earlier recovery point", record.revision.main))
+    (!known.any(|name| *name == used.key)).then(|| {
+        format!(
+            "the change at revision {} is encrypted with {used}, which this backup does not \
+             contain. Unless the API server has that key, it cannot read the restored objects; \
+             use a newer backup or an earlier recovery point",
+            record.revision.main
+        )
+    })
 }
 
 /// Applies the changes up to `point` to `data`, the database in `copy`. Returns its new length.

@@ -96,7 +96,8 @@ impl ChangeTask {
                 }
                 if self.uploader.status.losses > losses {
                     tracing::warn!(
-                        "recent uploads are missing from {}; uploading them again. Check who deletes objects there",
+                        "recent uploads are missing from {}; uploading them again. \
+                         Check who deletes objects there",
                         self.plan.url
                     );
                 }
@@ -149,28 +150,49 @@ impl ChangeTask {
         let needs_backup_upload = self.request_backup(checked);
         let (status, has_quorum) = (&self.uploader.status, checked.0.checkpoint.is_some());
         self.state.update_recovery_points(|points| {
-            let (now, Some(changes)) = (Timestamp::now(), &mut points.changes) else { return };
+            let (now, Some(changes)) = (Timestamp::now(), &mut points.changes) else {
+                return;
+            };
             match result {
                 Err(problem) => {
                     changes.failures += 1;
                     if changes.problem.replace(problem.clone()).is_none() {
-                        tracing::error!("cannot upload changes: {problem}; retrying (local backups are not affected)");
+                        tracing::error!(
+                            "cannot upload changes: {problem}; retrying \
+                             (local backups are not affected)"
+                        );
                     }
                 }
-                Ok(false) if changes.problem.take().is_some() => tracing::info!("change uploads have recovered"),
+                Ok(false) if changes.problem.take().is_some() => {
+                    tracing::info!("change uploads have recovered")
+                }
                 Ok(_) => {}
             }
             if changes.is_uploading != status.is_uploading {
-                tracing::info!("{} uploading changes to {}", if status.is_uploading { "started" } else { "stopped" }, self.plan.url);
+                tracing::info!(
+                    "{} uploading changes to {}",
+                    if status.is_uploading {
+                        "started"
+                    } else {
+                        "stopped"
+                    },
+                    self.plan.url
+                );
             }
-            if needs_backup_upload && !changes.needs_backup_upload { self.state.upload_requests.notify_one(); }
-(changes.is_uploading, changes.needs_backup_upload) = (status.is_uploading, needs_backup_upload);
+            if needs_backup_upload && !changes.needs_backup_upload {
+                self.state.upload_requests.notify_one();
+            }
+            (changes.is_uploading, changes.needs_backup_upload) =
+                (status.is_uploading, needs_backup_upload);
             (changes.sent_objects, changes.sent_bytes) = (status.sent_objects, status.sent_bytes);
             changes.complete = status.point.complete.filter(|at| *at <= now);
             points.offsite = status.point.urgent.filter(|at| *at <= now);
             // Only the uploader knows the cluster's recovery point.
             let of_cluster = points.offsite.max(status.peers_point);
-            points.worst_offsite.track(of_cluster.filter(|_| status.is_uploading && has_quorum), now);
+            points.worst_offsite.track(
+                of_cluster.filter(|_| status.is_uploading && has_quorum),
+                now,
+            );
         });
     }
 
@@ -200,7 +222,8 @@ impl ChangeTask {
         };
         if is_settled && limiting.is_none_or(|at| at.elapsed() >= MIN_BACKUP_INTERVAL) {
             tracing::info!(
-                "no off-site backup can be rolled forward to the newest changes; requesting a new backup"
+                "no off-site backup can be rolled forward to the newest changes; \
+                 requesting a new backup"
             );
             self.backups_requested_at = [last, Some(Instant::now())];
             self.newest_at_request = newest;
