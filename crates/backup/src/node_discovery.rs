@@ -237,10 +237,9 @@ impl NodeDiscoveryOptions {
     }
 
     pub fn node_name(&self) -> String {
-        self.node_name.clone().unwrap_or_else(|| {
-            let name = rustix::system::uname();
-            name.nodename().to_string_lossy().into_owned()
-        })
+        self.node_name
+            .clone()
+            .unwrap_or_else(os::process::host_name)
     }
 }
 

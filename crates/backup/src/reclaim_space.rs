@@ -12,7 +12,6 @@
 use crate::error::{BackupRunError, Result, check_not_stopped};
 use crate::events::BackupRunEvent;
 use crate::persistent_state::{PendingReclaim, PersistentRunState};
-use disk::direct_read::BTRFS_SUPER_MAGIC;
 use disk::progress::SharedMonitor;
 use jiff::Timestamp;
 use policy::retention::rules::{BackupCandidate, BackupRemoval, removals_for_space};
@@ -342,7 +341,7 @@ impl SpaceReclaimer<'_> {
 }
 
 fn is_btrfs(dir: &Path) -> bool {
-    rustix::fs::statfs(dir).is_ok_and(|stat| stat.f_type == BTRFS_SUPER_MAGIC)
+    os::storage::filesystem(dir) == Some(os::Filesystem::Btrfs)
 }
 
 impl PendingReclaim {

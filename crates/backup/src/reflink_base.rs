@@ -1,9 +1,9 @@
 //! Selects the earlier backup with which a new snapshot shares its unchanged pages.
 
 use crate::events::BackupRunEvent;
-use disk::direct_read::BTRFS_SUPER_MAGIC;
 use disk::regular_file::RegularFile;
 use etcd_client::MemberStatus;
+use os::Filesystem;
 use policy::metadata::Level;
 use repository::directory::{Repository, RepositoryError, StoredBackup, disk_usage};
 use std::io;
@@ -17,7 +17,6 @@ const MIN_BYTES_PER_EXTENT: u64 = 8 << 10;
 const MAX_EXTENTS: usize = 262_144;
 /// This many extents are harmless at any file size.
 const MIN_EXTENT_LIMIT: usize = 4096;
-const XFS: i64 = 0x5846_5342;
 
 /// A verified backup of the same member. Its block hashes are intact, and its pages are compared
 /// with the new data on disk before they are shared.
@@ -102,6 +101,8 @@ impl BaseSnapshot {
 
 /// Returns whether the filesystem type supports reflinks. XFS may be formatted without them.
 pub(super) fn may_support_reflinks(dir: &Path) -> bool {
-    let stat = rustix::fs::statfs(dir).map(|stat| stat.f_type);
-    stat.is_ok_and(|stat| [BTRFS_SUPER_MAGIC, XFS].contains(&stat))
+    matches!(
+        os::storage::filesystem(dir),
+        Some(Filesystem::Btrfs | Filesystem::Xfs)
+    )
 }

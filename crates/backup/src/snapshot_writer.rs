@@ -14,7 +14,6 @@ use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
 use disk::durable_file::{self, SYNC_INTERVAL_BYTES};
 use etcd_file::ReadAt;
 use repository::directory::block_hashes::{self, BLOCK_BYTES, BlockHashes};
-use rustix::fs::Advice;
 use std::fs::File;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -91,7 +90,7 @@ impl SnapshotWriter {
             match hashes.and_then(|hashes| Ok(is_cloned?.then_some(hashes))) {
                 Ok(Some(hashes)) => {
                     // Disable readahead, because etcd may be waiting for the same disk.
-                    let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
+                    os::storage::disable_readahead(&file);
                     cloned = Some(ClonedBase {
                         base,
                         hashes,

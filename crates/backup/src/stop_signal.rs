@@ -6,7 +6,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
 /// How long a run has to end by itself after a signal. The next run removes what is left.
@@ -28,16 +27,11 @@ impl StopSignal {
             flag: Arc::default(),
             notify: Arc::default(),
         };
-        for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-            let mut signals = signal(kind)?;
-            let (flag, notify) = (stop.flag.clone(), stop.notify.clone());
-            tokio::spawn(async move {
-                while signals.recv().await.is_some() {
-                    flag.store(true, Ordering::Relaxed);
-                    notify.notify_waiters();
-                }
-            });
-        }
+        let shared = stop.clone();
+        os::process::on_stop_signals(move || {
+            shared.flag.store(true, Ordering::Relaxed);
+            shared.notify.notify_waiters();
+        })?;
         Ok(stop)
     }
 

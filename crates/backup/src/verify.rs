@@ -25,7 +25,6 @@ use repository::directory::{LockedRepository, Repository};
 use repository::verify::hashkv_comparison::{self, HashKvComparison, fetch_member_hash};
 use restore::RestoreRefusal;
 use restore::rewrite_database::read_database_info;
-use rustix::fs::Advice;
 use std::fmt::Display;
 use std::fs::File;
 use std::path::Path;
@@ -123,7 +122,7 @@ fn check_content(
 fn open(path: &Path) -> Result<File> {
     let file = File::open(path).map_err(write_error(path))?;
     // Readahead does not help a tree walk, and etcd may be waiting for the same disk.
-    let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
+    os::storage::disable_readahead(&file);
     Ok(file)
 }
 
@@ -131,7 +130,7 @@ fn open(path: &Path) -> Result<File> {
 pub(crate) fn evict_from_page_cache(path: &Path) {
     // Failure is harmless: the pages just stay cached.
     if let Ok(file) = File::open(path) {
-        let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+        os::storage::evict_from_cache(&file);
     }
 }
 

@@ -7,20 +7,18 @@
 
 use crate::regular_file::{FileOpenError, RegularFile};
 use etcd_file::ReadAt;
+use os::fs::FileExt;
+use os::storage::is_always_direct;
 use policy::metadata::ReadBack;
-use rustix::fs::{Advice, AtFlags, OFlags, StatxFlags};
 use std::cell::RefCell;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufReader};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// O_DIRECT requires aligned addresses, offsets and lengths. This value suits all filesystems.
 const ALIGNMENT: usize = 4096;
 /// The maximum size of a single read.
 pub const BUFFER_BYTES: usize = 1 << 20;
-/// The `statfs` magic number of btrfs.
-pub const BTRFS_SUPER_MAGIC: i64 = 0x9123_683e;
 
 /// A file that is read from the disk instead of the page cache.
 pub struct UncachedFile {
@@ -35,10 +33,7 @@ impl UncachedFile {
     pub fn open(path: &Path) -> Result<Self, FileOpenError> {
         let cached = RegularFile::open(path)?;
         let size_bytes = cached.size_bytes();
-        let direct = OpenOptions::new()
-            .read(true)
-            .custom_flags(OFlags::DIRECT.bits().cast_signed())
-            .open(path);
+        let direct = os::storage::open_direct(path);
         let mut opened = UncachedFile {
             file: cached.into_file(),
             size_bytes,
@@ -57,7 +52,7 @@ impl UncachedFile {
         }
         if opened.mode == ReadBack::Uncached || !is_always_direct(&opened.file) {
             // The file was synced, so no data is lost.
-            let _ = rustix::fs::fadvise(&opened.file, 0, None, Advice::DontNeed);
+            os::storage::evict_from_cache(&opened.file);
         }
         Ok(opened)
     }
@@ -120,7 +115,7 @@ struct SequentialReader {
 impl Drop for SequentialReader {
     fn drop(&mut self) {
         // Without O_DIRECT, reading has filled the page cache.
-        let _ = rustix::fs::fadvise(&self.file.file, 0, None, Advice::DontNeed);
+        os::storage::evict_from_cache(&self.file.file);
     }
 }
 
@@ -137,18 +132,6 @@ impl io::Read for SequentialReader {
         self.at += bytes as u64;
         Ok(bytes)
     }
-}
-
-/// Returns true if O_DIRECT never falls back to the page cache for this file. btrfs falls back for
-/// compressed files, and ext4 for journaled data. Returns false before Linux 6.1, which cannot
-/// tell.
-fn is_always_direct(file: &File) -> bool {
-    let mask = StatxFlags::DIOALIGN;
-    let is_btrfs = rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == BTRFS_SUPER_MAGIC);
-    let stat = rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, mask);
-    let has_direct_io =
-        stat.is_ok_and(|stat| stat.stx_mask & mask.bits() != 0 && stat.stx_dio_mem_align > 0);
-    has_direct_io && !is_btrfs
 }
 
 impl ReadAt for UncachedFile {

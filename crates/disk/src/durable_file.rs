@@ -8,20 +8,15 @@
 
 use crate::regular_file::RegularFile;
 use etcd_file::ReadAt;
-use rustix::fs::{
-    AtFlags, CWD, FallocateFlags, OFlags, RenameFlags, StatxAttributes, StatxFlags, XattrFlags,
-};
-use rustix::io::Errno;
-use std::fs::{File, OpenOptions, Permissions};
+use os::fs::FileExt;
+use os::storage;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 /// The sync interval for large files. If etcd shares the disk, its syncs wait for all dirty data.
 pub const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 pub const DIR_MODE: u32 = 0o700;
-/// Files are private because a backup contains the cluster's keys.
-const FILE_MODE: u32 = 0o600;
 
 /// Injects faults in debug builds. Depending on the environment variables below, aborts the process
 /// before the nth step or fails that step (`12:ENOSPC`).
@@ -33,13 +28,13 @@ fn fault_point() -> io::Result<()> {
         let step = std::env::var("LIFEBOAT_TEST_KILLED_AT_STEP").ok()?;
         step.parse().ok()
     });
-    static FAILS_AT: LazyLock<Option<(u64, Errno)>> = LazyLock::new(|| {
+    static FAILS_AT: LazyLock<Option<(u64, i32)>> = LazyLock::new(|| {
         let fault = std::env::var("LIFEBOAT_TEST_FAILS_AT_STEP").ok()?;
         let (step, errno) = fault.split_once(':')?;
         let errno = if errno == "ENOSPC" {
-            Errno::NOSPC
+            os::fs::NO_SPACE
         } else {
-            Errno::IO
+            os::fs::IO_ERROR
         };
         Some((step.parse().ok()?, errno))
     });
@@ -50,7 +45,7 @@ fn fault_point() -> io::Result<()> {
         std::process::abort();
     }
     match *FAILS_AT {
-        Some((at, errno)) if at == step => Err(errno.into()),
+        Some((at, errno)) if at == step => Err(io::Error::from_raw_os_error(errno)),
         _ => Ok(()),
     }
 }
@@ -60,15 +55,13 @@ fn fault_point() -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a new file that only its owner can access.
+/// Creates a new file that only its owner can access, because a backup contains the cluster's keys.
 pub fn create(path: &Path) -> io::Result<File> {
     fault_point()?;
-    OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(FILE_MODE)
-        .open(path)
+    os::fs::open_private(
+        OpenOptions::new().read(true).write(true).create_new(true),
+        path,
+    )
 }
 
 /// Copies an executable atomically.
@@ -82,7 +75,7 @@ pub fn copy_executable(source: &RegularFile, destination: &Path) -> io::Result<(
     let file = create(partial)?;
     copy_range(&file, source, 0, source.size_bytes())?;
     fault_point()?;
-    file.set_permissions(Permissions::from_mode(DIR_MODE))?;
+    file.set_permissions(os::fs::permissions(DIR_MODE)?)?;
     sync(&file)?;
     rename(partial, destination)?;
     destination.parent().map_or(Ok(()), sync_dir)
@@ -91,7 +84,7 @@ pub fn copy_executable(source: &RegularFile, destination: &Path) -> io::Result<(
 /// Creates a new directory that only its owner can access.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     fault_point()?;
-    std::fs::DirBuilder::new().mode(DIR_MODE).create(path)?;
+    os::fs::create_private_dir(&mut std::fs::DirBuilder::new(), path)?;
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent),
         _ => Ok(()),
@@ -119,7 +112,7 @@ pub fn create_parents(path: &Path) -> io::Result<()> {
     create_parents(parent)?;
     create_dir_all(parent)?;
     fault_point()?;
-    std::fs::set_permissions(parent, Permissions::from_mode(0o755))?;
+    std::fs::set_permissions(parent, os::fs::permissions(0o755)?)?;
     sync(&File::open(parent)?)
 }
 
@@ -145,14 +138,8 @@ pub fn append(file: &mut File, bytes: &[u8]) -> io::Result<()> {
 /// interleaved.
 pub fn open_to_append(path: &Path) -> io::Result<File> {
     fault_point()?;
-    let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW;
-    let file = OpenOptions::new()
-        .read(true)
-        .append(true)
-        .create(true)
-        .mode(FILE_MODE)
-        .custom_flags(flags.bits().cast_signed())
-        .open(path)?;
+    let mut options = os::fs::nonblocking_no_follow();
+    let file = os::fs::open_private(options.read(true).append(true).create(true), path)?;
     if file.metadata()?.is_file() {
         Ok(file)
     } else {
@@ -164,30 +151,16 @@ pub fn open_to_append(path: &Path) -> io::Result<File> {
 /// reflinks or the files are on different filesystems.
 pub fn try_reflink(file: &File, source: &RegularFile) -> io::Result<bool> {
     fault_point()?;
-    match rustix::fs::ioctl_ficlone(file, source) {
-        Ok(()) => Ok(true),
-        Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOSYS | Errno::NOTTY) => {
-            Ok(false)
-        }
-        Err(error) => Err(error.into()),
-    }
+    storage::try_reflink(file, source.as_file())
 }
 
 /// Copies `start..end` of `source` to the same offsets in `file`, in the kernel if possible. Fails
 /// with [`io::ErrorKind::UnexpectedEof`] if `source` is too short.
 pub fn copy_range(file: &File, source: &RegularFile, start: u64, end: u64) -> io::Result<()> {
     fault_point()?;
-    let (mut from, mut to) = (start, start);
-    while from < end {
-        let len = usize::try_from(end - from).unwrap_or(usize::MAX);
-        match rustix::fs::copy_file_range(source, Some(&mut from), file, Some(&mut to), len) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) | Err(Errno::INTR) => {}
-            Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOSYS | Errno::PERM) => {
-                return copy_in_memory(file, source, from, end);
-            }
-            Err(error) => return Err(error.into()),
-        }
+    let copied = storage::copy_in_kernel(file, source.as_file(), start, end)?;
+    if copied < end {
+        copy_in_memory(file, source, copied, end)?;
     }
     Ok(())
 }
@@ -218,9 +191,8 @@ pub fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
 /// it only after five minutes.
 pub fn overwrite_reflinked(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     fault_point()?;
-    let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     // If this fails, the write merely uses more space.
-    let _ = rustix::fs::fallocate(file, hole, offset, bytes.len() as u64);
+    let _ = storage::punch_hole(file, offset, bytes.len() as u64);
     file.write_all_at(bytes, offset)
 }
 
@@ -228,10 +200,7 @@ pub fn overwrite_reflinked(file: &File, bytes: &[u8], offset: u64) -> io::Result
 /// filesystem does not support it.
 pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
     fault_point()?;
-    match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
-        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    storage::preallocate(file, bytes)
 }
 
 /// Sets the file's length without syncing.
@@ -247,18 +216,12 @@ pub fn set_owner_recursive(path: &Path, user: u32, group: u32) -> io::Result<()>
 
 /// Applies the SELinux label of `reference`, if it has one, to `path` recursively.
 pub fn copy_selinux_label(reference: &Path, path: &Path) -> io::Result<()> {
-    const NAME: &str = "security.selinux";
-    // A label is typically about 50 bytes.
-    let mut label = [0; 4096];
-    let length = match rustix::fs::lgetxattr(reference, NAME, &mut label) {
-        Ok(length) => length,
-        Err(Errno::NODATA | Errno::OPNOTSUPP) => return Ok(()),
-        Err(error) => return Err(error.into()),
+    let Some(label) = storage::selinux_label(reference)? else {
+        return Ok(());
     };
-    let label = label.get(..length).unwrap_or_default();
     for_each_bottom_up(path, &|path| {
         fault_point()?;
-        rustix::fs::lsetxattr(path, NAME, label, XattrFlags::empty())?;
+        storage::set_selinux_label(path, &label)?;
         sync(&File::open(path)?)
     })
 }
@@ -275,19 +238,19 @@ fn for_each_bottom_up(path: &Path, visit: &dyn Fn(&Path) -> io::Result<()>) -> i
 /// Changes the owner and group of a file or directory, and syncs it.
 pub fn set_owner(path: &Path, user: u32, group: u32) -> io::Result<()> {
     fault_point()?;
-    std::os::unix::fs::lchown(path, Some(user), Some(group))?;
+    os::fs::set_owner(path, user, group)?;
     sync(&File::open(path)?)
 }
 
 pub fn sync(file: &File) -> io::Result<()> {
     fault_point()?;
-    file.sync_all()
+    os::fs::sync(file)
 }
 
 /// Syncs a file's data but not all of its metadata. Used between the chunks of a long write.
 pub fn sync_data(file: &File) -> io::Result<()> {
     fault_point()?;
-    file.sync_data()
+    os::fs::sync_data(file)
 }
 
 pub fn remove_file(path: &Path) -> io::Result<()> {
@@ -314,7 +277,8 @@ pub fn replace_preserving_attributes(path: &Path, bytes: &[u8]) -> io::Result<()
     let path = std::fs::canonicalize(path)?;
     let before = path.metadata()?;
     replace_with(&path, bytes, &|new| {
-        set_owner(new, before.uid(), before.gid())?;
+        let (user, group) = os::fs::owner(&before)?;
+        set_owner(new, user, group)?;
         fault_point()?;
         std::fs::set_permissions(new, before.permissions())?;
         copy_selinux_label(&path, new)
@@ -332,14 +296,14 @@ pub fn replace_symlink(target: &Path, path: &Path) -> io::Result<()> {
     let new = &replacement_path(path);
     remove_file_if_exists(new)?;
     fault_point()?;
-    std::os::unix::fs::symlink(target, new)?;
+    os::fs::symlink(target, new)?;
     rename(new, path)?;
     path.parent().map_or(Ok(()), sync_dir)
 }
 
 pub fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fault_point()?;
-    std::fs::set_permissions(path, Permissions::from_mode(mode))?;
+    std::fs::set_permissions(path, os::fs::permissions(mode)?)?;
     sync(&File::open(path)?)
 }
 
@@ -364,13 +328,15 @@ fn replace_with(
 
 /// Syncs a directory, so that the names in it are durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
-    sync(&File::open(path)?)
+    let dir = os::fs::open_dir(path)?;
+    fault_point()?;
+    os::fs::sync_dir(&dir)
 }
 
 /// Renames a file or a directory. The new name is not durable before the directory is synced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fault_point()?;
-    std::fs::rename(from, to)
+    os::fs::rename(from, to)
 }
 
 /// Moves a file or directory within a filesystem. The destination directory is synced first, so
@@ -390,7 +356,7 @@ pub fn remove_recursive(path: &Path) -> io::Result<()> {
         return remove_file(path);
     }
     // A filesystem mounted here is not part of the backup.
-    if is_mount(path)? {
+    if storage::is_mount(path)? {
         return Err(io::ErrorKind::ResourceBusy.into());
     }
     for entry in std::fs::read_dir(path)? {
@@ -400,27 +366,18 @@ pub fn remove_recursive(path: &Path) -> io::Result<()> {
     std::fs::remove_dir(path)
 }
 
-/// Returns true if `path` is a mount point, including a bind mount.
-fn is_mount(path: &Path) -> io::Result<bool> {
-    let stat = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())?;
-    Ok(stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-}
-
 /// Renames a directory of synced files to its final name, which must not exist. If only the final
-/// sync fails, the rename has still happened.
+/// sync fails, the rename has still happened. On Windows, the files must be closed.
 pub fn publish(partial: &Path, destination: &Path) -> io::Result<()> {
     sync_dir(partial)?;
     fault_point()?;
-    match rustix::fs::renameat_with(CWD, partial, CWD, destination, RenameFlags::NOREPLACE) {
+    if !storage::try_rename_no_replace(partial, destination)? {
         // Some filesystems, such as NFS, lack `NOREPLACE`. In a repository, the caller's lock
         // prevents a race.
-        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
-            if destination.symlink_metadata().is_ok() {
-                return Err(io::ErrorKind::AlreadyExists.into());
-            }
-            std::fs::rename(partial, destination)?;
+        if destination.symlink_metadata().is_ok() {
+            return Err(io::ErrorKind::AlreadyExists.into());
         }
-        renamed => renamed?,
+        os::fs::rename(partial, destination)?;
     }
     destination.parent().map_or(Ok(()), sync_dir)
 }

@@ -1,11 +1,10 @@
 //! Gets random bytes from the operating system for unique names and IDs.
 
-use rustix::rand::{GetRandomFlags, getrandom};
 use std::io;
 
 pub fn random_bytes() -> io::Result<[u8; 16]> {
     let mut bytes = [0; 16];
-    match getrandom(&mut bytes, GetRandomFlags::empty()) {
+    match os::storage::read_random(&mut bytes) {
         Ok(filled) if filled == bytes.len() => Ok(bytes),
         Ok(_) => Err(io::Error::other("cannot generate random bytes")),
         Err(error) => Err(io::Error::other(format!(

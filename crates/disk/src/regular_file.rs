@@ -1,12 +1,10 @@
 //! Opens regular files for reading and rejects all other file types.
 
 use etcd_file::ReadAt;
-use rustix::fs::OFlags;
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{File, Metadata};
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileOpenError {
@@ -72,23 +70,15 @@ pub fn decode_text(bytes: Vec<u8>) -> String {
 #[derive(PartialEq, Eq)]
 struct FileStamp {
     size_bytes: u64,
-    modified_s: i64,
-    modified_ns: i64,
+    modified: Option<SystemTime>,
 }
 
 impl FileStamp {
     fn from_metadata(metadata: &Metadata) -> Self {
         FileStamp {
-            size_bytes: metadata.size(),
-            modified_s: metadata.mtime(),
-            modified_ns: metadata.mtime_nsec(),
+            size_bytes: metadata.len(),
+            modified: metadata.modified().ok(),
         }
-    }
-}
-
-impl AsFd for RegularFile {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.file.as_fd()
     }
 }
 
@@ -105,9 +95,8 @@ impl RegularFile {
             path: path.into(),
             source,
         };
-        let file = OpenOptions::new()
+        let file = os::fs::nonblocking()
             .read(true)
-            .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
             .open(path)
             .map_err(open_error)?;
         let metadata = file.metadata().map_err(open_error)?;
@@ -115,12 +104,8 @@ impl RegularFile {
         if !kind.is_file() {
             let found = if kind.is_dir() {
                 "a directory"
-            } else if kind.is_fifo() {
-                "a named pipe"
-            } else if kind.is_char_device() || kind.is_block_device() {
-                "a device"
             } else {
-                "a special file"
+                os::fs::describe_special(kind)
             };
             return Err(FileOpenError::NotAFile {
                 path: path.into(),
@@ -138,6 +123,10 @@ impl RegularFile {
             stamp: FileStamp::from_metadata(&file.metadata()?),
             file,
         })
+    }
+
+    pub fn as_file(&self) -> &File {
+        &self.file
     }
 
     pub fn into_file(self) -> File {

@@ -1,12 +1,10 @@
 //! Creates unnamed temporary files, which disappear when closed, even after a crash.
 
 use etcd_file::{ReadAt, ScratchFileFactory, ScratchStorage};
+use os::path::large_temp_dir;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-
-/// These files hold data that does not fit in memory, and `/tmp` is often a tmpfs.
-const DEFAULT_DIR: &str = "/var/tmp";
 
 struct ScratchFile(File);
 
@@ -27,9 +25,9 @@ impl ScratchFileFactory for ScratchDir {
     }
 }
 
-/// Creates a temporary file in `$TMPDIR`, or else in `/var/tmp`.
+/// Creates a temporary file in `$TMPDIR`, or else in [`large_temp_dir`].
 pub fn create() -> io::Result<Box<dyn ScratchStorage>> {
-    create_with_fallback_dir(Path::new(DEFAULT_DIR))
+    create_with_fallback_dir(&large_temp_dir())
 }
 
 /// Creates a temporary file in `$TMPDIR`, or else in `dir`.
@@ -38,9 +36,9 @@ pub fn create_with_fallback_dir(dir: &Path) -> io::Result<Box<dyn ScratchStorage
     Ok(Box::new(ScratchFile(create_in_temp_dir(Path::new(&dir))?)))
 }
 
-/// Returns `$TMPDIR`, or else `/var/tmp`.
+/// Returns `$TMPDIR`, or else [`large_temp_dir`].
 pub fn dir() -> PathBuf {
-    std::env::var_os("TMPDIR").map_or_else(|| DEFAULT_DIR.into(), PathBuf::from)
+    std::env::var_os("TMPDIR").map_or_else(large_temp_dir, PathBuf::from)
 }
 
 /// Creates a temporary file in `dir`, which is `$TMPDIR` or its fallback.

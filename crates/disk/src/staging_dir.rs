@@ -4,10 +4,8 @@
 //! because a leftover can hold an entire unencrypted database.
 
 use crate::durable_file;
-use rustix::fs::{FlockOperation, OFlags, flock};
-use std::fs::{File, Metadata, OpenOptions, Permissions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 const RANDOM_SUFFIX_LEN: usize = 6;
@@ -31,13 +29,11 @@ impl HiddenStagingDir {
     ) -> io::Result<Self> {
         remove_abandoned(parent, purpose, is_name);
         loop {
-            let path = tempfile::Builder::new()
-                .prefix(&format!(".{name}{purpose}"))
-                .rand_bytes(RANDOM_SUFFIX_LEN)
-                .permissions(Permissions::from_mode(durable_file::DIR_MODE))
-                .tempdir_in(parent)?
-                .keep();
-            match lock(&path) {
+            let prefix = format!(".{name}{purpose}");
+            let mut builder = tempfile::Builder::new();
+            builder.prefix(&prefix).rand_bytes(RANDOM_SUFFIX_LEN);
+            let path = os::fs::create_private_dir_in(&mut builder, parent)?;
+            match os::fs::hold_dir(&path) {
                 // Another process took it for abandoned and is removing it.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 _ if !path.exists() => {}
@@ -64,35 +60,14 @@ fn remove_abandoned(parent: &Path, purpose: &str, is_name: fn(&str) -> bool) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     for entry in entries {
         let name = entry.file_name();
+        // The claim fails if another user has picked the same name in a shared directory.
         if name.to_str().and_then(is_staging_dir) == Some(true)
-            && let Ok(dir) = lock(&entry.path())
-            && is_private_to_current_user(&dir)
+            && let Some(_claim) = os::fs::claim_abandoned_dir(&entry.path())
         {
             // The next cleanup retries on failure.
             let _ = durable_file::remove_recursive(&entry.path());
         }
     }
-}
-
-/// Checks the owner and mode, because another user may have picked the same name in a shared
-/// directory.
-fn is_private_to_current_user(dir: &File) -> bool {
-    let is_private = |metadata: Metadata| {
-        let own = rustix::process::geteuid().as_raw();
-        metadata.uid() == own && metadata.mode() & 0o777 == durable_file::DIR_MODE
-    };
-    dir.metadata().is_ok_and(is_private)
-}
-
-/// Locks a directory without blocking.
-fn lock(dir: &Path) -> io::Result<File> {
-    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
-    let dir = OpenOptions::new()
-        .read(true)
-        .custom_flags(flags.bits().cast_signed())
-        .open(dir)?;
-    flock(&dir, FlockOperation::NonBlockingLockExclusive)?;
-    Ok(dir)
 }
 
 #[cfg(test)]
@@ -118,7 +93,7 @@ mod tests {
         }
         let shared = dir.path().join(".a.partial-abcdef");
         std::fs::create_dir(&shared).unwrap();
-        std::fs::set_permissions(&shared, Permissions::from_mode(0o755)).unwrap();
+        std::fs::set_permissions(&shared, os::fs::permissions(0o755).unwrap()).unwrap();
         let at_work = create("a", ".partial-");
         let killed = create("b", ".partial-");
         let left = killed.path.clone();

@@ -103,7 +103,7 @@ pub(crate) fn check(program: &Path, dir: &Path, restored: &RestoredData) -> Step
     write(TASK_FILE, &serde_json::to_string(&task)?)?;
 
     let mut isolated = tied_command("unshare", dir);
-    isolated.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+    isolated.args((!os::node::is_root()).then_some("--map-root-user"));
     isolated.args([
         "--net",
         "sh",

@@ -4,8 +4,7 @@ use crate::report::{DrillReport, StepError, StepName, StepOutput};
 use etcd_client::{EtcdCredentials, HashKvOutcome, MemberClient};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use text::escape::counted;
 
@@ -122,7 +121,7 @@ async fn wait_until_serving(
     etcd: &mut impl EtcdSupervisor,
 ) -> StepOutput<Option<MemberClient>> {
     // The path of a socket is limited to 107 bytes, which the directory's own path can exceed.
-    let socket = PathBuf::from(format!("/proc/self/fd/{}/{CLIENT_SOCKET}", dir.as_raw_fd()));
+    let socket = os::node::path_of(dir)?.join(CLIENT_SOCKET);
     let started = Instant::now();
     loop {
         etcd.check_is_running()?;

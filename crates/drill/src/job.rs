@@ -12,7 +12,6 @@ use crate::report::{DrillReport, DrillStep, StepError, StepName, StepResult};
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use disk::regular_file::read_small;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -128,18 +127,10 @@ impl EtcdSupervisor for SidecarEtcd {
     }
 
     fn restart(&mut self) -> Result<(), StepError> {
-        let peer = runtime()?.block_on(async {
-            tokio::net::UnixStream::connect(CLIENT_SOCKET)
-                .await?
-                .peer_cred()
-        })?;
-        let pid = peer.pid().and_then(Pid::from_raw);
+        let pid = runtime()?.block_on(os::node::listener_pid(CLIENT_SOCKET.as_ref()))?;
         let pid = pid.ok_or_else(|| StepError::Failed("etcd's process is not visible".into()))?;
         remove_socket(Path::new("."))?;
-        kill_process(pid, Signal::KILL)?;
-        while test_kill_process(pid).is_ok() {
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        os::node::kill(pid, || std::thread::sleep(POLL_INTERVAL))?;
         Ok(())
     }
 }

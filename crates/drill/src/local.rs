@@ -14,8 +14,6 @@ use recovery::{LocalNode, etcd_binary_version, local_etcd_binary};
 use repository::directory::FilesystemSpace;
 use restore::{PointInTimeRevision, RestoreSource};
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use text::escape::size;
@@ -45,14 +43,13 @@ impl ScratchSpace {
         shell
             .args(["-c", CLEANUP_SCRIPT])
             .env_clear()
-            .env("SCRATCH", &dir.path)
-            .process_group(0);
+            .env("SCRATCH", &dir.path);
         shell
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         Ok(ScratchSpace {
-            cleaner: shell.spawn().ok(),
+            cleaner: os::node::spawn_in_new_group(&mut shell).ok(),
             dir,
         })
     }
@@ -147,7 +144,7 @@ fn endangers_etcd(backup: &Path, scratch: &Path) -> Option<String> {
     let data_dir = platform::locate_etcd(&HostRoot(Path::new("/")))
         .ok()?
         .data_dir?;
-    let is_shared = Path::new(&data_dir).metadata().ok()?.dev() == scratch.metadata().ok()?.dev();
+    let is_shared = os::fs::device(data_dir.as_ref()).ok()? == os::fs::device(scratch).ok()?;
     let space = FilesystemSpace::measure(scratch).ok()?;
     let needed = RestoreSource::open(backup)
         .ok()?

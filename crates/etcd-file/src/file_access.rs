@@ -45,7 +45,7 @@ impl ReadAt for Vec<u8> {
 
 impl ReadAt for std::fs::File {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        std::os::unix::fs::FileExt::read_exact_at(self, buf, offset)
+        os::fs::FileExt::read_exact_at(self, buf, offset)
     }
 
     fn size_bytes(&self) -> io::Result<u64> {

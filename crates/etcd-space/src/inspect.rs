@@ -333,8 +333,8 @@ async fn fetch_member_status(
 }
 
 fn free_disk_bytes(settings: &LocalEtcdSettings) -> Option<u64> {
-    let stat = rustix::fs::statvfs(settings.run.data_dir.as_ref()?).ok()?;
-    Some(stat.f_bavail.saturating_mul(stat.f_frsize))
+    let space = os::fs::space(settings.run.data_dir.as_ref()?).ok()?;
+    Some(space.free_bytes)
 }
 
 /// Returns whether an administrator has disabled OpenShift's defragmentation controller.

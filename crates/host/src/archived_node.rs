@@ -2,6 +2,7 @@
 
 use crate::control_plane_archive::{MAX_FILE_BYTES, open_archive, resolve_link_target};
 use disk::regular_file::decode_text;
+use os::path::to_slashes;
 use platform::NodeFiles;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -59,7 +60,7 @@ impl ArchivedNode {
                 owner: (id(header.uid()?)?, id(header.gid()?)?),
             };
             let path: PathBuf = path.components().collect();
-            node.0.insert(path.to_string_lossy().into_owned(), entry);
+            node.0.insert(to_slashes(&path), entry);
         }
         Ok(node)
     }
@@ -69,7 +70,8 @@ impl ArchivedNode {
         let mut path = PathBuf::from(path);
         for _ in 0..MAX_SYMLINKS {
             let followed = path.ancestors().find_map(|link| {
-                let ArchivedContent::Symlink(target) = &self.0.get(link.to_str()?)?.content else {
+                let ArchivedContent::Symlink(target) = &self.0.get(&to_slashes(link))?.content
+                else {
                     return None;
                 };
                 let target = resolve_link_target(Path::new("/"), link, target);
@@ -78,7 +80,7 @@ impl ArchivedNode {
             let Some(followed) = followed else { break };
             path = followed.components().collect();
         }
-        path.to_string_lossy().into_owned()
+        to_slashes(&path)
     }
 
     pub fn text(&self, path: &str) -> Option<String> {

@@ -8,8 +8,8 @@ use flate2::write::GzEncoder;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 /// Manifests, certificates and keys are small. A larger file is there by mistake.
 pub(crate) const MAX_FILE_BYTES: u64 = 8 << 20;
@@ -195,7 +195,9 @@ fn tar_header(metadata: &Metadata, size: u64) -> tar::Header {
     header.set_metadata_in_mode(metadata, tar::HeaderMode::Complete);
     header.set_size(size);
     // The tar format has no times before 1970.
-    header.set_mtime(metadata.mtime().try_into().unwrap_or_default());
+    let modified = metadata.modified().unwrap_or(UNIX_EPOCH);
+    let since_epoch = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
+    header.set_mtime(since_epoch.as_secs());
     header
 }
 

@@ -2,10 +2,7 @@
 
 use disk::regular_file::{decode_text, read_small};
 use platform::NodeFiles;
-use rustix::fs::{Mode, OFlags, ResolveFlags};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Manifests and configurations are a few KiB.
@@ -29,20 +26,13 @@ impl HostRoot<'_> {
         if self.0 == Path::new("/") {
             return mapped;
         }
-        let resolved = || {
-            let root = std::fs::File::open(self.0).ok()?;
-            let flags = OFlags::PATH | OFlags::CLOEXEC;
-            let fd = rustix::fs::openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT);
-            let fd = fd.ok()?;
-            std::fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd())).ok()
-        };
-        resolved().unwrap_or(mapped)
+        os::node::resolve_in_root(self.0, path).unwrap_or(mapped)
     }
 
     /// Returns whether an individually mounted file was replaced on the host. The pod then still
     /// sees the old, unlinked file.
     pub fn is_replaced(&self, path: &str) -> bool {
-        std::fs::metadata(self.resolve(path)).is_ok_and(|file| file.nlink() == 0)
+        os::fs::link_count(&self.resolve(path)).is_ok_and(|links| links == 0)
     }
 
     /// Resolves symbolic links in a path that is already below the root directory.

@@ -10,4 +10,5 @@ pub mod host_root;
 pub mod local_address;
 pub mod memory_guard;
 pub mod pki;
-pub mod sandbox;
+
+pub use os::sandbox;

@@ -196,11 +196,7 @@ fn replace<T: Clone>(setting: &mut Option<T>, flag: &Option<T>) -> bool {
 fn default_paths() -> Vec<PathBuf> {
     match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
         Some(list) => std::env::split_paths(&list).collect(),
-        None => vec![
-            std::env::home_dir()
-                .unwrap_or_default()
-                .join(".kube/config"),
-        ],
+        None => vec![os::path::default_kubeconfig()],
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<ExecCredentialStatus
         "apiVersion": exec.api_version,
         "spec": without_nulls(spec),
     });
-    let mut command = Command::new(&exec.command);
+    let mut command = Command::new(os::path::program(&exec.command));
     command
         .args(&exec.args)
         .envs(exec.env.iter().map(|entry| (&entry.name, &entry.value)))

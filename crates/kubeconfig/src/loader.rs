@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 use serde_saphyr::options::DuplicateKeyPolicy;
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 /// Keeps a wrong path, such as that of a snapshot, from exhausting memory.
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -217,9 +217,10 @@ impl Kubeconfig {
             resolve(&mut user.client_certificate);
             resolve(&mut user.client_key);
             resolve(&mut user.token_file);
-            // A command without a slash is looked up in PATH.
+            // A command without the system's separator is not a file reference
+            // (`GetAuthInfoFileReferences`).
             if let Some(exec) = &mut user.exec
-                && exec.command.to_string_lossy().contains('/')
+                && exec.command.to_string_lossy().contains(MAIN_SEPARATOR)
             {
                 exec.command = dir.join(&exec.command);
             }

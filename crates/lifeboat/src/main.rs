@@ -21,12 +21,14 @@ use commands::{
 };
 use host::memory_guard::{self, ExpectedMemoryUsage, OutOfMemory};
 use host::sandbox;
-use rustix::process::{Resource, getrlimit, setrlimit};
 use std::process::ExitCode;
 
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
+#[cfg(not(feature = "kubernetes"))]
+const _: () = assert!(os::SUPPORTS_NODES, "enable the kubernetes feature");
 
 /// Automated, verified backups and disaster recovery for etcd
 #[derive(Parser)]
@@ -235,8 +237,12 @@ fn is_plugin() -> bool {
 }
 
 fn main() -> ExitCode {
+    os::process::with_main_stack(run)
+}
+
+fn run() -> ExitCode {
     #[cfg(feature = "kubernetes")]
-    if is_plugin() {
+    if !os::SUPPORTS_NODES || is_plugin() {
         return to_exit_code(
             match help::parse::<PluginCli>(help::PLUGIN_GROUPS).command {
                 PluginCommand::Diff(args) => kubectl_plugin::diff(*args),
@@ -267,7 +273,7 @@ fn main() -> ExitCode {
             "cannot install the seccomp filter: {problem}; continuing without it"
         ));
     }
-    raise_open_files_limit();
+    os::process::raise_open_files_limit();
     let install = |usage| {
         memory_guard::install_guard(usage, |progress| output::note(&progress.to_string()), abort)
     };
@@ -333,15 +339,6 @@ fn abort(error: OutOfMemory) -> ! {
 fn print_version(command: &clap::Command) -> anyhow::Result<u8> {
     output::print(&command.render_long_version());
     Ok(exit_code::SUCCESS)
-}
-
-/// Raises the soft limit on open files. A reader keeps every change log segment open so that a
-/// merge cannot remove it, and a burst of changes can exceed the usual limit of 1,024.
-fn raise_open_files_limit() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    // If this fails, a segment that cannot be opened is reported as a gap.
-    let _ = setrlimit(Resource::Nofile, limit);
 }
 
 fn to_exit_code(result: anyhow::Result<u8>) -> ExitCode {

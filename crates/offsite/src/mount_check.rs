@@ -6,8 +6,6 @@ use crate::upload_error::UploadError;
 use disk::durable_file;
 use disk::regular_file::read_small;
 use std::io;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Stores the destination's mount point at the last upload.
@@ -26,7 +24,7 @@ pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), UploadError> 
     };
     let file = state.join(FILE);
     let previous = read_small(&file, MAX_PATH_BYTES).ok();
-    let previous = previous.map(|bytes| PathBuf::from(std::ffi::OsString::from_vec(bytes)));
+    let previous = previous.map(os::path::from_bytes);
     if previous.as_ref() == Some(&current) {
         return Ok(());
     }
@@ -37,21 +35,21 @@ pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), UploadError> 
             file,
         });
     }
-    let written = durable_file::replace(&file, current.as_os_str().as_bytes());
+    let written = durable_file::replace(&file, current.as_os_str().as_encoded_bytes());
     written.map_err(UploadError::state(state))
 }
 
 fn find_mount_point(path: &Path) -> io::Result<PathBuf> {
     let path = path.canonicalize()?;
-    let device = path.metadata()?.dev();
-    let is_same = |dir: &&Path| dir.metadata().is_ok_and(|dir| dir.dev() == device);
+    let device = os::fs::device(&path)?;
+    let is_same = |dir: &&Path| os::fs::device(dir).is_ok_and(|other| other == device);
     let highest = path.ancestors().take_while(is_same).last();
     Ok(highest.unwrap_or(&path).into())
 }
 
 /// Returns whether the store shares a filesystem with the node's backups or its root directory.
 pub(crate) fn is_on_node(store: &dyn Store, backups: &Path) -> bool {
-    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let device = |path: &Path| os::fs::device(path).ok();
     let store_device = store.directory().and_then(device);
     store_device.is_some() && [device(backups), device(Path::new("/"))].contains(&store_device)
 }
@@ -71,7 +69,7 @@ mod tests {
         check(&*store, state.path()).unwrap();
         let now = std::fs::read(&note).unwrap();
         // A filesystem was mounted there.
-        std::fs::write(&note, place.path().as_os_str().as_bytes()).unwrap();
+        std::fs::write(&note, place.path().as_os_str().as_encoded_bytes()).unwrap();
         let error = check(&*store, state.path()).unwrap_err().to_string();
         assert!(error.contains("is no longer mounted"), "{error}");
         // A deeper mount point is accepted.

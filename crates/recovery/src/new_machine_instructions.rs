@@ -25,8 +25,7 @@ pub(super) fn instructions(
 ) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     if KUBEADM_PATHS.iter().any(|path| Path::new(path).exists()) {
-        let hostname = rustix::system::uname();
-        let hostname = one_line(&hostname.nodename().to_string_lossy().to_lowercase());
+        let hostname = one_line(&os::process::host_name().to_lowercase());
         lines.push(
             "If this machine is replacing a lost node and the other control-plane nodes are \
              healthy, join it to the cluster:"

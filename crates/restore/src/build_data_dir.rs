@@ -17,12 +17,9 @@ use etcd_file::LengthLimitedFile;
 use etcd_file::new_cluster::NewClusterOptions;
 use etcd_file::raft::{WalWriter, snapshot_file};
 use jiff::Timestamp;
-use rustix::fs::FlockOperation;
-use rustix::io::Errno;
 use serde::Serialize;
-use std::fs::{File, Metadata};
+use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
@@ -80,9 +77,9 @@ impl DataDirBuilder {
             .and_then(|()| durable_file::create_dir_all(&data_dir))
             .map_err(RestoreError::io("create", &data_dir))?;
         let lock = File::open(&data_dir).map_err(RestoreError::io("open", &data_dir))?;
-        match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+        match lock.try_lock() {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(RestoreError::Busy { path: data_dir }),
+            Err(TryLockError::WouldBlock) => return Err(RestoreError::Busy { path: data_dir }),
             Err(error) => return Err(RestoreError::io("lock", &data_dir)(error.into())),
         }
         // Another restore may have ended before the lock was taken.
@@ -224,11 +221,12 @@ impl DataDirBuilder {
         let Some(template) = existing.or(wal_dir.filter(|_| self.had_wal_dir)) else {
             return Ok(());
         };
-        let owner = std::fs::metadata(template).map_err(RestoreError::io("read", template))?;
-        let current = std::fs::metadata(&self.member_new)
-            .map_err(RestoreError::io("read", &self.member_new))?;
-        let (user, group) = (owner.uid(), owner.gid());
-        if (user, group) == (current.uid(), current.gid()) {
+        let owner = |path: &Path| {
+            let owner = path.metadata().and_then(|file| os::fs::owner(&file));
+            owner.map_err(RestoreError::io("read", path))
+        };
+        let (user, group) = owner(template)?;
+        if (user, group) == owner(&self.member_new)? {
             return Ok(());
         }
         let mut created = vec![self.member_new.clone()];
@@ -289,15 +287,14 @@ const MAX_SIBLINGS: usize = 1000;
 /// Returns a `chown` hint for a root-owned data directory, for use when etcd's user is unknown.
 /// Returns `None` if another user owns the directory.
 fn ownership_hint(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
-    let current = data_dir.symlink_metadata().ok()?;
-    if current.uid() != 0 {
+    let (current_user, _) = os::fs::owner(&data_dir.symlink_metadata().ok()?).ok()?;
+    if current_user != 0 {
         return None;
     }
     let dirs = [data_dir].into_iter().chain(wal_dir).map(Path::display);
     let chown = |owner: &str| ShellCommand::new("chown -R").arg(owner).args(dirs);
     Some(match find_non_root_neighbor(data_dir) {
-        Some((other, owner)) => {
-            let (user, group) = (owner.uid(), owner.gid());
+        Some((other, (user, group))) => {
             format!(
                 "root, but {} is owned by UID {user}. If etcd runs as that user, run `{}` before \
                  starting etcd",
@@ -313,14 +310,14 @@ fn ownership_hint(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
 }
 
 /// Finds a sibling data directory, or else the parent directory, that root does not own.
-fn find_non_root_neighbor(data_dir: &Path) -> Option<(PathBuf, Metadata)> {
+fn find_non_root_neighbor(data_dir: &Path) -> Option<(PathBuf, (u32, u32))> {
     let parent = data_dir.parent()?;
     let siblings = files_in(parent).unwrap_or_default().into_iter();
     let old = siblings
         .take(MAX_SIBLINGS)
         .filter(|path| path != data_dir && path.join(MEMBER).is_dir());
     old.chain([parent.to_path_buf()]).find_map(|path| {
-        let owner = path.symlink_metadata().ok()?;
-        (owner.uid() != 0).then_some((path, owner))
+        let (user, group) = os::fs::owner(&path.symlink_metadata().ok()?).ok()?;
+        (user != 0).then_some((path, (user, group)))
     })
 }

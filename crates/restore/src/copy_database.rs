@@ -12,8 +12,6 @@ use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use etcd_file::bolt::{BoltFile, unused_blocks};
 use repository::directory::block_hashes;
-use rustix::fs::SeekFrom;
-use rustix::io::Errno;
 use serde::Serialize;
 use std::fs::File;
 use std::io;
@@ -141,15 +139,9 @@ fn copy_used_ranges(
             continue;
         }
         let used_end = unused.map_or(total_bytes, |unused| unused.start);
-        let start = match rustix::fs::seek(&source.file, SeekFrom::Data(offset)) {
-            Ok(start) => start,
-            // The rest of the file is a hole.
-            Err(Errno::NXIO) => total_bytes,
-            // The filesystem does not report holes.
-            Err(_) => offset,
-        };
+        let start = os::storage::next_data(source.file.as_file(), offset).unwrap_or(total_bytes);
         let start = start.min(used_end);
-        let hole = rustix::fs::seek(&source.file, SeekFrom::Hole(start)).unwrap_or(total_bytes);
+        let hole = os::storage::next_hole(source.file.as_file(), start).unwrap_or(total_bytes);
         let end = hole
             .min(used_end)
             .min(start.saturating_add(chunk_bytes))

@@ -52,8 +52,6 @@ pub(super) struct CompletedRestore {
 /// Serializes a path as a string, or as an array of bytes if it is not UTF-8.
 mod any_path {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
-    use std::ffi::OsString;
-    use std::os::unix::ffi::OsStringExt;
     use std::path::PathBuf;
 
     #[derive(Serialize, Deserialize)]
@@ -69,8 +67,9 @@ mod any_path {
         to: S,
     ) -> Result<S::Ok, S::Error> {
         let text = path.clone().map(|path| path.into_os_string().into_string());
-        let stored =
-            text.map(|text| text.map_or_else(|os| Stored::Bytes(os.into_vec()), Stored::Text));
+        let stored = text.map(|text| {
+            text.map_or_else(|os| Stored::Bytes(os.into_encoded_bytes()), Stored::Text)
+        });
         stored.serialize(to)
     }
 
@@ -79,7 +78,7 @@ mod any_path {
     ) -> Result<Option<PathBuf>, D::Error> {
         Ok(Option::deserialize(from)?.map(|stored| match stored {
             Stored::Text(text) => text.into(),
-            Stored::Bytes(bytes) => OsString::from_vec(bytes).into(),
+            Stored::Bytes(bytes) => os::path::from_bytes(bytes),
         }))
     }
 }

@@ -115,8 +115,5 @@ fn newest_database(
 /// Returns whether a process holds the lock on the database in `data_dir`.
 pub fn is_locked(data_dir: &Path) -> bool {
     let db = File::open(data_dir.join(DB_FILE));
-    db.is_ok_and(|db| {
-        let lock = rustix::fs::flock(&db, rustix::fs::FlockOperation::NonBlockingLockShared);
-        lock == Err(rustix::io::Errno::WOULDBLOCK)
-    })
+    db.is_ok_and(|db| matches!(db.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)))
 }

@@ -44,14 +44,9 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
 pub(crate) async fn run_at_low_priority<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    const LOWEST_PRIORITY: i32 = 19;
     let (sender, result) = tokio::sync::oneshot::channel();
     let run = move || {
-        // The systemd unit has already lowered the priority, and forbids changing it.
-        if rustix::process::getpriority_process(None).is_ok_and(|nice| nice <= 0) {
-            // On Linux, this affects only the calling thread.
-            let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
-        }
+        os::node::lower_thread_priority();
         let _ = sender.send(work());
     };
     std::thread::Builder::new().spawn(run).ok()?;

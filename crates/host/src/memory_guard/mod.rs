@@ -13,10 +13,7 @@
 mod cgroup;
 
 use cgroup::{Cgroup, Process};
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -46,7 +43,7 @@ static ON_PROGRESS: OnceLock<fn(KeepaliveMessage)> = OnceLock::new();
 #[derive(Debug, thiserror::Error)]
 pub enum MemoryGuardError {
     #[error("cannot set a memory limit for this command")]
-    SetLimit(#[source] Errno),
+    SetLimit(#[source] io::Error),
     #[error("cannot monitor this command's memory usage")]
     Monitor(#[source] io::Error),
     #[error(
@@ -190,9 +187,9 @@ fn lock_limit_file(cgroup: &Cgroup) -> Result<File, MemoryGuardError> {
     let start = Instant::now();
     let mut next_report = Duration::ZERO;
     loop {
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        match file.try_lock() {
             Ok(()) => return Ok(file),
-            Err(Errno::WOULDBLOCK) => {}
+            Err(TryLockError::WouldBlock) => {}
             Err(error) => return Err(failed(error.into())),
         }
         if next_report.is_zero() {
@@ -210,20 +207,13 @@ fn lock_limit_file(cgroup: &Cgroup) -> Result<File, MemoryGuardError> {
     }
 }
 
-fn limit_allocations(cgroup: &Cgroup) -> rustix::io::Result<()> {
+fn limit_allocations(cgroup: &Cgroup) -> io::Result<()> {
     // Other commands are short-lived, so `watch` accounts for them instead.
     let others = cgroup.other_processes();
     let resident = others.iter().filter(|process| !process.is_command());
     let used: u64 = resident.map(|process| process.anonymous_bytes).sum();
     let free = cgroup.limit_bytes.saturating_sub(used).max(RESERVE_BYTES);
-    // A failed allocation aborts the process. A core dump would contain secrets and take memory to
-    // write.
-    for (resource, bytes) in [(Resource::Core, 0), (Resource::Data, free)] {
-        let Rlimit { current, maximum } = getrlimit(resource);
-        let current = Some(current.map_or(bytes, |current| current.min(bytes)));
-        setrlimit(resource, Rlimit { current, maximum })?;
-    }
-    Ok(())
+    os::node::limit_allocations(free)
 }
 
 /// Returns whether memory is low and this is the largest command.

@@ -2,6 +2,7 @@
 
 use anstream::{AutoStream, ColorChoice};
 use anstyle::{AnsiColor, Style};
+use os::process::enable_colors;
 
 const GOOD: [&str; 3] = ["fresh", "ok", "verified"];
 const DOUBTFUL: [&str; 7] = [
@@ -33,12 +34,14 @@ pub(crate) struct Painter {
 
 impl Painter {
     pub(crate) fn stdout() -> Self {
-        let is_enabled = AutoStream::choice(&std::io::stdout()) != ColorChoice::Never;
+        let out = std::io::stdout();
+        let is_enabled = AutoStream::choice(&out) != ColorChoice::Never && enable_colors(&out);
         Painter { is_enabled }
     }
 
     pub(crate) fn stderr() -> Self {
-        let is_enabled = AutoStream::choice(&std::io::stderr()) != ColorChoice::Never;
+        let out = std::io::stderr();
+        let is_enabled = AutoStream::choice(&out) != ColorChoice::Never && enable_colors(&out);
         Painter { is_enabled }
     }
 

@@ -107,8 +107,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .map_err(|problem| usage_error(format!("--storage: {problem}")))?;
     start_logging(args.log_format);
     let identity = args.identity.unwrap_or_else(|| {
-        let name = rustix::system::uname();
-        let host = name.nodename().to_string_lossy().into_owned();
+        let host = os::process::host_name();
         format!("{host}-{}", std::process::id())
     });
     let secure_listener = args.secure_metrics.listener();

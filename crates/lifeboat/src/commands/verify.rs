@@ -92,7 +92,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 impl Args {
     /// Resolves a backup name or off-site URL. Returns `None` for a filesystem path.
     fn find_source(&self) -> anyhow::Result<Option<ResolvedSource>> {
-        let is_name = |name: &&str| !name.contains('/') || name.contains("://");
+        let is_name = |name: &&str| !name.contains(std::path::is_separator) || name.contains("://");
         let name = self.path.to_str().filter(is_name);
         let Some(name) = name.filter(|_| self.path.symlink_metadata().is_err()) else {
             return Ok(None);

@@ -34,7 +34,7 @@ impl ObjectRestoreError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum UndoFileError {
-    #[error("HOME is not set")]
+    #[error("{} is not set", os::path::STATE_DIR_VARIABLE)]
     NoHome,
     #[error("cannot {action} {}", path.display())]
     File {

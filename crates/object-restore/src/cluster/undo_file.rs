@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 type Result<T> = std::result::Result<T, UndoFileError>;
@@ -116,21 +115,19 @@ fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) 
 
 /// Returns the directory for undo files, following the XDG Base Directory Specification.
 fn undo_dir() -> Result<PathBuf> {
-    let env_path = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    let state = env_path("XDG_STATE_HOME").filter(|dir| dir.is_absolute());
-    let state = state.or_else(|| Some(env_path("HOME")?.join(".local/state")));
+    let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+    let state = state.filter(|dir| dir.is_absolute());
+    let state = state.or_else(os::path::state_dir);
     let state = state.ok_or(UndoFileError::NoHome)?;
-    Ok(state.join("etcd-lifeboat/put-back"))
+    Ok(state.join("etcd-lifeboat").join("put-back"))
 }
 
 fn create(dir: &Path, at: Timestamp) -> Result<File> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let created = os::fs::create_private_dir(DirBuilder::new().recursive(true), dir);
     created.map_err(file_error("create", dir))?;
     let name = at.strftime("%Y-%m-%d_%H%M%S.%3f");
     let path = dir.join(format!("{name}.{FILE_EXTENSION}"));
-    let mut options = OpenOptions::new();
-    let file = options.append(true).create_new(true).mode(0o600);
-    let file = file.open(&path);
+    let file = os::fs::open_private(OpenOptions::new().append(true).create_new(true), &path);
     file.map_err(file_error("create", &path))
 }
 

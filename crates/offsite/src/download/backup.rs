@@ -194,6 +194,8 @@ pub fn fetch(
         durable_file::write(&path, head.logbook.as_bytes()).map_err(write_error(&path))?;
     }
     staged.write_metadata()?;
+    // Windows cannot rename a directory that contains open files.
+    drop(files);
     Ok(staged.verify_rest_and_publish(early, monitor)?)
 }
 

@@ -7,7 +7,6 @@ use disk::progress::{NoopMonitor, ProgressMonitor, RateLimitingMonitor};
 use disk::regular_file::read_small;
 use std::fs::Metadata;
 use std::io::{self, Read, Seek};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -50,7 +49,7 @@ impl DirectoryStore {
                 "the directory does not exist; mount the disk or create the directory",
             ));
         }
-        let device = self.root.metadata().map_err(&io_error)?.dev();
+        let device = os::fs::device(&self.root).map_err(&io_error)?;
         if *self.device.get_or_init(|| device) != device {
             return Err(failed(
                 "the disk was unmounted or replaced during the operation",
@@ -156,7 +155,7 @@ fn objects(files: Vec<(String, Metadata)>) -> impl Iterator<Item = StoredObject>
 
 impl Store for DirectoryStore {
     fn name(&self) -> String {
-        format!("file://{}", self.root.display())
+        os::path::to_file_url(&self.root)
     }
 
     fn list(&self, dir: &str) -> Result<Vec<StoredObject>, StoreError> {

@@ -1,7 +1,7 @@
 //! Parses and formats destination URLs.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 
 /// The location of off-site backups.
@@ -112,11 +112,9 @@ impl FromStr for StoreUrl {
             }
             (None, "file") => {
                 let path = rest.strip_prefix("//").unwrap_or(rest);
-                if !path.starts_with('/') {
-                    return Err(unknown());
-                }
+                let path = os::path::from_file_url(path).ok_or_else(unknown)?;
                 // Normalize the path, so that a directory has only one name.
-                Ok(StoreUrl::Directory(Path::new(path).components().collect()))
+                Ok(StoreUrl::Directory(path.components().collect()))
             }
             _ => Err(unknown()),
         }
@@ -137,7 +135,7 @@ impl fmt::Display for StoreUrl {
                 }
                 Ok(())
             }
-            StoreUrl::Directory(path) => write!(f, "file://{}", path.display()),
+            StoreUrl::Directory(path) => f.write_str(&os::path::to_file_url(path)),
         }
     }
 }

@@ -6,7 +6,6 @@ use crate::journal::WORK_DIR_PREFIX;
 use disk::durable_file;
 use restore::RESTORE_METADATA_FILE;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const MEMBER: &str = "member";
@@ -93,16 +92,17 @@ impl MemberDirs {
 
     /// Gives the new member the owner (etcd's user) and `SELinux` label of the data directory.
     pub(crate) fn apply_owner_and_label(&self) -> Result<(), ControlPlaneError> {
+        let owner = |path: &Path| os::fs::owner(&path.metadata()?);
         let data_dirs = (self.data_dir.clone(), self.new_data_dir());
         let wal_dirs = self.wal_dir.clone().zip(self.new_wal_dir());
         for (template, dir) in std::iter::once(data_dirs).chain(wal_dirs) {
             // A missing directory is created later, owned by root.
-            let Ok(owner) = std::fs::metadata(&template) else {
+            let Ok((user, group)) = owner(&template) else {
                 continue;
             };
-            let current = std::fs::metadata(&dir).map_err(ControlPlaneError::io("read", &dir))?;
-            if (owner.uid(), owner.gid()) != (current.uid(), current.gid()) {
-                durable_file::set_owner_recursive(&dir, owner.uid(), owner.gid())
+            let current = owner(&dir).map_err(ControlPlaneError::io("read", &dir))?;
+            if (user, group) != current {
+                durable_file::set_owner_recursive(&dir, user, group)
                     .map_err(ControlPlaneError::io("change the owner of", &dir))?;
             }
             durable_file::copy_selinux_label(&template, &dir)
@@ -229,7 +229,7 @@ impl MemberDirs {
 }
 
 fn wal_work_dir(wal_dir: &Path, work_dir_name: &str) -> PathBuf {
-    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
+    let device = |path: &Path| os::fs::device(path).ok();
     match wal_dir.parent() {
         Some(parent) if device(wal_dir).is_none_or(|id| Some(id) == device(parent)) => {
             parent.join(format!("{work_dir_name}-log"))

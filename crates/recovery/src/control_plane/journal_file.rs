@@ -4,9 +4,7 @@ use super::error::ControlPlaneError;
 use crate::journal::{Journal, WORK_DIR_PREFIX};
 use disk::durable_file;
 use disk::regular_file::read_small;
-use rustix::fs::FlockOperation;
-use rustix::io::Errno;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind::NotFound};
 use std::path::{Path, PathBuf};
 
@@ -68,9 +66,9 @@ impl JournalFile {
         durable_file::create_dir_all(&self.dir)
             .map_err(ControlPlaneError::io("create", &self.dir))?;
         let dir = File::open(&self.dir).map_err(ControlPlaneError::io("open", &self.dir))?;
-        match rustix::fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
+        match dir.try_lock() {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(ControlPlaneError::Busy),
+            Err(TryLockError::WouldBlock) => return Err(ControlPlaneError::Busy),
             Err(error) => return Err(ControlPlaneError::io("lock", &self.dir)(error.into())),
         }
         self.lock = Some(dir);

@@ -3,9 +3,7 @@
 //!
 //! containerd never restarts a container by itself, so stopping a pod needs no containerd client.
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 pub(crate) fn find_by_command(command: &[String]) -> io::Result<Vec<i32>> {
@@ -24,14 +22,15 @@ pub(crate) fn find_by_command(command: &[String]) -> io::Result<Vec<i32>> {
 
 /// Returns whether a process has `path` open, which shows that it has access to the file.
 pub(crate) fn has_file_open(pid: i32, path: &Path) -> bool {
-    let Ok(target) = std::fs::metadata(path) else {
+    let Ok(target) = os::fs::file_id(path) else {
         return false;
     };
     let files = std::fs::read_dir(format!("/proc/{pid}/fd"));
-    files.into_iter().flatten().flatten().any(|file| {
-        let open = std::fs::metadata(file.path());
-        open.is_ok_and(|open| (open.dev(), open.ino()) == (target.dev(), target.ino()))
-    })
+    files
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|file| os::fs::file_id(&file.path()).is_ok_and(|open| open == target))
 }
 
 /// Compares a process's command line, ignoring arguments that the kubelet expands.
@@ -61,21 +60,8 @@ pub(crate) fn is_kubelet_running() -> bool {
 
 /// Sends SIGTERM to the matching processes, or SIGKILL if `force` is set.
 pub(crate) fn terminate(command: &[String], force: bool) -> io::Result<()> {
-    let signal = if force { Signal::KILL } else { Signal::TERM };
     for pid in find_by_command(command)? {
-        let Some(id) = Pid::from_raw(pid) else {
-            continue;
-        };
-        let Ok(process) = pidfd_open(id, PidfdFlags::empty()) else {
-            continue;
-        };
-        // Check again, because the PID may have been reused before the pidfd pinned the process.
-        if has_command(pid, command) {
-            match pidfd_send_signal(&process, signal) {
-                Err(rustix::io::Errno::SRCH) | Ok(()) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
+        os::node::terminate_if(pid, force, || has_command(pid, command))?;
     }
     Ok(())
 }

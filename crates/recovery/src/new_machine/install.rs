@@ -10,7 +10,6 @@ use host::archived_node::{ArchivedContent, ArchivedEntry};
 use platform::control_plane::{ComponentLauncher, MANIFESTS_DIR};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use text::shell::ShellCommand;
 
@@ -49,7 +48,7 @@ impl Installation {
             if let (Some((uid, gid)), Ok(found)) = (user, Path::new(dir).metadata())
                 && !machine.record.created.contains(dir)
                 && uid != 0
-                && found.uid() != uid
+                && os::fs::owner(&found).is_ok_and(|(owner, _)| owner != uid)
             {
                 let chown = ShellCommand::new("chown")
                     .arg(format!("{uid}:{gid}"))

@@ -235,12 +235,7 @@ impl NewMachine {
     }
 
     fn identity(&self) -> Result<(String, IpAddr)> {
-        let hostname = || {
-            rustix::system::uname()
-                .nodename()
-                .to_string_lossy()
-                .to_lowercase()
-        };
+        let hostname = || os::process::host_name().to_lowercase();
         let name = self.name.clone().unwrap_or_else(hostname);
         if !is_valid_origin(&name) {
             bail!(

@@ -16,7 +16,6 @@ use jiff::Timestamp;
 use platform::control_plane::ComponentLauncher;
 use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
 use restore::{DB_FILE, RestoreSource, StoppedMemberState, is_locked};
-use std::io;
 use std::path::Path;
 use text::escape::size;
 use text::shell::ShellCommand;
@@ -37,7 +36,7 @@ pub(crate) fn without_reassurance(error: &RecoveryError) -> String {
 }
 
 pub(crate) fn check_root() -> Result<()> {
-    if !rustix::process::geteuid().is_root() {
+    if !os::node::is_root() {
         bail!(
             "cluster-restore must be run as root because it stops and starts this node's \
          control plane"
@@ -369,10 +368,8 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     // The directory may not exist yet, so use its nearest existing ancestor.
     let mut existing = dir.ancestors().filter(|dir| dir.exists());
     let path = existing.next().unwrap_or(dir);
-    let space = rustix::fs::statvfs(path)
-        .map_err(io::Error::from)
-        .map_err(error_context("cannot determine free space"))?;
-    let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
+    let space = os::fs::space(path).map_err(error_context("cannot determine free space"))?;
+    let free_bytes = space.free_bytes;
     if needed_bytes > free_bytes {
         bail!(
             "not enough free space in {} ({} available, {} required); no changes were made. \

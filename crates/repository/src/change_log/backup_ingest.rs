@@ -11,7 +11,6 @@ use disk::progress::SharedMonitor;
 use disk::regular_file::RegularFile;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::BackupMetadata;
-use rustix::fs::Advice;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -60,7 +59,7 @@ pub async fn ingest_backup(
         let writer = log.writer(reserve_bytes, now(), monitor.clone())?;
         let staged = writer.stage(&file, &origin);
         // Leave the page cache to etcd.
-        let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+        os::storage::evict_from_cache(file.as_file());
         writer.publish(staged?)
     };
     let summary = disk.run_with_progress("writing the change log", monitor, ingest);

@@ -11,7 +11,7 @@ use disk::direct_read::UncachedFile;
 use disk::durable_file;
 use etcd_file::ReadAt;
 use jiff::{SignedDuration, Timestamp};
-use rustix::io::Errno;
+use os::storage::is_bad_sector;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -21,16 +21,6 @@ const PROBED_SEGMENTS: usize = 3;
 const QUARANTINE_SUFFIX: &str = ".unreadable-";
 /// Network disk paths and controllers recover within minutes.
 const QUARANTINE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
-
-/// Returns whether an error indicates lost data. A bad sector is `EIO` or `ENODATA` (Linux:
-/// `block/blk-core.c`, `blk_errors`). A checksum mismatch is `EIO` on btrfs, and `EBADMSG` or
-/// `EUCLEAN` on ext4 and XFS (`EFSBADCRC` and `EFSCORRUPTED` in their headers).
-fn is_bad_sector(error: &io::Error) -> bool {
-    let errno = Errno::from_io_error(error);
-    errno.is_some_and(|errno| {
-        [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN].contains(&errno)
-    })
-}
 
 /// Segments that cannot be removed or read. Maintenance continues without them.
 #[derive(Default)]

@@ -8,7 +8,6 @@
 use crate::directory::entry::RepositoryEntry;
 use crate::directory::repository::Repository;
 use disk::regular_file::RegularFile;
-use fiemap::FiemapExtentFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
@@ -198,23 +197,18 @@ fn for_each_extent(
     progress: &dyn Fn(),
     visit: &mut dyn FnMut(u64, u64, bool),
 ) -> io::Result<()> {
-    // Such data has no extent of its own: it is stored inline, or not yet allocated.
-    let unallocated =
-        FiemapExtentFlags::UNKNOWN | FiemapExtentFlags::DATA_INLINE | FiemapExtentFlags::DELALLOC;
     for file in std::fs::read_dir(dir)? {
         let path = file?.path();
         if !path.symlink_metadata()?.is_file() {
             continue;
         }
-        for (index, extent) in fiemap::Fiemap::new(File::open(&path)?).enumerate() {
+        for (index, extent) in os::storage::extents(&File::open(&path)?).enumerate() {
             let extent = extent?;
             if index % EXTENTS_PER_PROGRESS == 0 {
                 progress();
             }
-            if !extent.fe_flags.intersects(unallocated) {
-                let end = extent.fe_physical.saturating_add(extent.fe_length);
-                let is_shared = extent.fe_flags.contains(FiemapExtentFlags::SHARED);
-                visit(extent.fe_physical, end, is_shared);
+            if let Some(range) = extent.physical {
+                visit(range.start, range.end, extent.is_shared);
             }
         }
     }
@@ -263,7 +257,7 @@ impl DiskUsageAccumulator {
 
 /// Returns whether a file is known to have more than `max` extents.
 pub fn has_more_extents_than(file: &RegularFile, max: usize) -> bool {
-    let extents = fiemap::Fiemap::new(file).take(max.saturating_add(1));
+    let extents = os::storage::extents(file.as_file()).take(max.saturating_add(1));
     extents.map_while(Result::ok).count() > max
 }
 

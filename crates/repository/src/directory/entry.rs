@@ -5,7 +5,6 @@ use super::imported_backups::LocalOrImported;
 use super::stored_backup::StoredBackup;
 use policy::metadata::{BackupMetadata, Level};
 use policy::retention::rules::{BackupCandidate, RecordedIncarnation};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// A directory or file in a repository.
@@ -135,12 +134,11 @@ pub fn candidate_from_metadata(name: &str, record: &BackupMetadata) -> BackupCan
 
 /// Returns the disk usage of a file, or of the files in a directory.
 pub(super) fn disk_bytes(path: &Path) -> u64 {
-    const SECTOR_BYTES: u64 = 512;
     let files = std::fs::read_dir(path).into_iter().flatten().flatten();
     let all = files
         .map(|file| file.metadata())
         .chain([path.symlink_metadata()]);
     all.flatten()
-        .map(|metadata| metadata.blocks() * SECTOR_BYTES)
+        .map(|metadata| os::fs::allocated_bytes(&metadata))
         .sum()
 }

@@ -2,6 +2,7 @@
 //! contents are lost on reboot.
 
 use super::error::RepositoryError;
+use os::Filesystem;
 use std::fs::File;
 use std::path::Path;
 
@@ -17,11 +18,11 @@ pub struct FilesystemSpace {
 
 impl FilesystemSpace {
     pub fn measure(dir: &Path) -> Result<Self, RepositoryError> {
-        let stat = rustix::fs::statvfs(dir)
-            .map_err(|error| RepositoryError::io("check the free space in", dir)(error.into()))?;
+        let space =
+            os::fs::space(dir).map_err(RepositoryError::io("check the free space in", dir))?;
         Ok(FilesystemSpace {
-            free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
-            total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+            free_bytes: space.free_bytes,
+            total_bytes: space.total_bytes,
         })
     }
 
@@ -56,22 +57,14 @@ impl FilesystemSpace {
     }
 }
 
-// `statfs(2)`
-const TMPFS: i64 = 0x0102_1994;
-const RAMFS: i64 = 0x8584_58f6;
-const OVERLAYFS: i64 = 0x794c_7630;
-
 /// Returns whether `dir` is known to be in memory. `file` must be a file that we wrote in it.
 pub(super) fn is_in_memory(dir: &Path, file: &Path) -> bool {
-    let Ok(stat) = rustix::fs::statfs(dir) else {
-        return false;
-    };
-    match stat.f_type {
-        TMPFS | RAMFS => true,
+    match os::storage::filesystem(dir) {
+        Some(Filesystem::Memory) => true,
         // A pod cannot see the upper layer, which holds written files. But overlayfs forwards
         // FIEMAP to it (Linux: `ovl_fiemap`), and only disk filesystems support that.
-        OVERLAYFS => File::open(file).is_ok_and(|file| {
-            let first = fiemap::Fiemap::new(file).next();
+        Some(Filesystem::Overlay) => File::open(file).is_ok_and(|file| {
+            let first = os::storage::extents(&file).next();
             first.is_some_and(|extent| {
                 extent.is_err_and(|error| error.kind() == std::io::ErrorKind::Unsupported)
             })

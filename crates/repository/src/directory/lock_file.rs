@@ -2,10 +2,8 @@
 
 use super::error::RepositoryError;
 use disk::durable_file;
-use rustix::fs::{FlockOperation, OFlags};
-use std::fs::{File, OpenOptions};
+use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Locks a file, creating it if needed. Returns `None` if another process holds the lock.
@@ -17,7 +15,7 @@ pub(crate) fn lock(path: &Path) -> Result<Option<File>, RepositoryError> {
         }
         Err(error) => return Err(RepositoryError::io("create", path)(error)),
     };
-    let is_free = try_lock(&file, FlockOperation::NonBlockingLockExclusive, path)?;
+    let is_free = is_acquired(file.try_lock(), path)?;
     Ok(is_free.then_some(file))
 }
 
@@ -28,21 +26,18 @@ pub(crate) fn is_locked(path: &Path) -> Result<bool, RepositoryError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(RepositoryError::io("open", path)(error)),
     };
-    try_lock(&file, FlockOperation::NonBlockingLockShared, path).map(|is_free| !is_free)
+    is_acquired(file.try_lock_shared(), path).map(|is_free| !is_free)
 }
 
 /// Opens any existing file for locking, without following a symlink or blocking on a pipe.
 fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .read(true)
-        .custom_flags((OFlags::NONBLOCK | OFlags::NOFOLLOW).bits().cast_signed())
-        .open(path)
+    os::fs::nonblocking_no_follow().read(true).open(path)
 }
 
-fn try_lock(file: &File, operation: FlockOperation, path: &Path) -> Result<bool, RepositoryError> {
-    match rustix::fs::flock(file, operation) {
+fn is_acquired(attempt: Result<(), TryLockError>, path: &Path) -> Result<bool, RepositoryError> {
+    match attempt {
         Ok(()) => Ok(true),
-        Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
+        Err(TryLockError::WouldBlock) => Ok(false),
         Err(error) => Err(RepositoryError::io("lock", path)(error.into())),
     }
 }

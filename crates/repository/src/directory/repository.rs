@@ -15,10 +15,9 @@ use disk::durable_file;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::{BackupMetadata, Level, is_valid_origin};
 use policy::retention::tiers::tiered_origin;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io;
 use std::ops::Deref;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -85,7 +84,7 @@ impl Repository {
         if is_empty && repository.mode_warning().is_some() {
             // The kubelet creates volume directories world-readable. If this fails because another
             // user owns the directory, each backup's metadata includes the warning.
-            let _ = std::fs::set_permissions(root, Permissions::from_mode(durable_file::DIR_MODE));
+            let _ = repository.set_mode(durable_file::DIR_MODE);
         }
         Ok(repository)
     }
@@ -104,18 +103,22 @@ impl Repository {
         let Ok(metadata) = std::fs::metadata(&self.root) else {
             return;
         };
-        let mode = metadata.mode() & 0o7777;
-        let is_own = metadata.uid() == rustix::process::geteuid().as_raw();
-        if is_own && mode & OWNER_RWX != OWNER_RWX {
-            let permissions = Permissions::from_mode(mode | OWNER_RWX);
-            let _ = std::fs::set_permissions(&self.root, permissions);
+        if let Some(mode) = os::fs::mode(&metadata)
+            && os::fs::is_own(&metadata)
+            && mode & OWNER_RWX != OWNER_RWX
+        {
+            let _ = self.set_mode(mode | OWNER_RWX);
         }
+    }
+
+    fn set_mode(&self, mode: u32) -> io::Result<()> {
+        std::fs::set_permissions(&self.root, os::fs::permissions(mode)?)
     }
 
     /// Returns a warning if other users can read the backups, which contain the cluster's keys. The
     /// mode of a non-empty repository is its owner's decision, so it is never tightened.
     fn mode_warning(&self) -> Option<String> {
-        let mode = std::fs::metadata(&self.root).ok()?.permissions().mode() & 0o777;
+        let mode = os::fs::mode(&self.root.metadata().ok()?)? & 0o777;
         (mode & 0o077 != 0).then(|| {
             format!(
                 "permissions {mode:04o} on {} are too open: other users may be able to read the \

@@ -5,7 +5,6 @@ use super::stored_backup::StoredBackup;
 use crate::directory::block_hashes::{BLOCK_BYTES, BlockHashes, describe_mismatch};
 use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
-use rustix::fs::Advice;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
@@ -20,7 +19,7 @@ impl ComparedSnapshot {
     pub(crate) fn open(path: &Path) -> Option<Self> {
         let file = RegularFile::open(path).ok()?;
         // Only a few pages are needed, and etcd needs the disk.
-        let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
+        os::storage::disable_readahead(file.as_file());
         let read = RefCell::default();
         Some(ComparedSnapshot { file, read })
     }
@@ -43,7 +42,7 @@ impl ComparedSnapshot {
 
     /// Evicts the file from the page cache, which etcd needs.
     pub(crate) fn evict_from_cache(&self) {
-        let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
+        os::storage::evict_from_cache(self.file.as_file());
     }
 }
 

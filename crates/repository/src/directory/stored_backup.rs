@@ -4,6 +4,7 @@ use super::error::BackupFileError;
 use super::file_names::{METADATA_FILE, snapshot_file};
 use crate::directory::block_hashes::{self, BlockHashes};
 use disk::regular_file::read_small;
+use os::path::escapes_dir;
 use policy::metadata::{BackupMetadata, is_valid_origin};
 use ring::digest::{SHA256, digest};
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ impl StoredBackup {
                 record.origin
             )));
         }
-        if let Some(file) = record.sha256.keys().find(|file| file.contains('/')) {
+        if let Some(file) = record.sha256.keys().find(|file| escapes_dir(file)) {
             return Err(BackupFileError(format!(
                 "{METADATA_FILE} lists {file:?}, which is not a file in the same directory"
             )));

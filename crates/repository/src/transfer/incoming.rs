@@ -8,6 +8,7 @@ use crate::verify::report::VerifyReport;
 use crate::verify::snapshot::{EarlyChecks, verify_new};
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
+use os::path::escapes_dir;
 use policy::metadata::BackupMetadata;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -39,7 +40,7 @@ impl IncomingBackup {
 
     /// Returns the staging path of one of the backup's files.
     pub fn path(&self, file: &str) -> Result<PathBuf, TransferError> {
-        if file.is_empty() || file.starts_with('.') || file.contains('/') || file == METADATA_FILE {
+        if file.is_empty() || file.starts_with('.') || escapes_dir(file) || file == METADATA_FILE {
             return Err(TransferError::Broken(format!(
                 "{file:?} is not a valid backup file name"
             )));

@@ -14,6 +14,7 @@ use disk::direct_read::UncachedFile;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use disk::regular_file::read_small;
+use os::path::escapes_dir;
 use policy::metadata::BackupMetadata;
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -223,7 +224,7 @@ fn parse_entry_path(entry: &tar::Entry<'_, impl Read>) -> Result<(String, String
                 && !name.starts_with('.')
                 && !file.is_empty()
                 && !file.starts_with('.')
-                && !file.contains('/') =>
+                && !escapes_dir(file) =>
         {
             Ok((name.into(), file.into()))
         }

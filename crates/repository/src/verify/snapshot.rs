@@ -24,7 +24,6 @@ use etcd_file::mvcc::ContentSummary;
 use etcd_file::snapshot_trailer::SnapshotTrailer;
 use etcd_file::{LengthLimitedFile, ReadAt};
 use policy::metadata::SnapshotMetadata;
-use rustix::fs::Advice;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -185,7 +184,7 @@ impl Verification {
             opened => opened?,
         };
         // The page cache can hide corruption on the disk.
-        let evict = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap_or(());
+        let evict = || os::storage::evict_from_cache(file.as_file());
         let (on_disk, EarlyChecks { blocks, database }) = match age {
             FileAge::New(early) => (Some(UncachedFile::open(&path)?), *early),
             FileAge::Any => (None, EarlyChecks::default()),
