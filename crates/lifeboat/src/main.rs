@@ -184,6 +184,7 @@ impl Command {
 #[command(
     name = "kubectl-lifeboat",
     bin_name = "kubectl lifeboat",
+    mut_subcommand("verify", help::with_plugin_examples),
     version,
     long_version = VERSION.as_str(),
     after_help = "Exit codes: 0 success, 1 failure or problems found, 2 usage error."
@@ -214,6 +215,10 @@ enum PluginCommand {
     #[command(name = "history", alias = "log")]
     Log(Box<kubectl_plugin::LogInClusterArgs>),
     MoveResources(move_resources::Args),
+    /// List, verify and download off-site backups
+    #[cfg(feature = "offsite")]
+    #[command(subcommand, mut_subcommands(help::with_plugin_examples))]
+    Offsite(Box<commands::offsite::ReadCommand>),
     #[command(name = "restore", aliases = ["put-back", "undelete"])]
     PutBack(Box<commands::restore_objects::Args>),
     #[command(after_help = "\
@@ -225,6 +230,7 @@ Examples:
     Space(Box<space::kubectl_plugin::Args>),
     Top(Box<kubectl_plugin::TopArgs>),
     UpgradeCheck(Box<kubectl_plugin::UpgradeCheckArgs>),
+    Verify(Box<verify::Args>),
     /// Print the version
     Version,
 }
@@ -255,12 +261,18 @@ fn run() -> ExitCode {
                 PluginCommand::Hold(args) => kubectl_hold::run(args),
                 PluginCommand::Log(args) => kubectl_plugin::log(*args),
                 PluginCommand::MoveResources(args) => move_resources::run(args),
+                #[cfg(feature = "offsite")]
+                PluginCommand::Offsite(command) => {
+                    os::process::raise_open_files_limit();
+                    commands::offsite::read(*command)
+                }
                 PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
                 PluginCommand::Report(args) => commands::report::run(args),
                 PluginCommand::Runbook(args) => runbook::run(args),
                 PluginCommand::Space(args) => space::kubectl_plugin::run(*args),
                 PluginCommand::Top(args) => kubectl_plugin::top(*args),
                 PluginCommand::UpgradeCheck(args) => kubectl_plugin::upgrade_check(*args),
+                PluginCommand::Verify(args) => verify::run(*args),
                 PluginCommand::Version => print_version(&PluginCli::command()),
             },
         );

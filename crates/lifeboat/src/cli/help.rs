@@ -69,7 +69,9 @@ pub(crate) const GROUPS: &[CommandGroup] = &[
 pub(crate) const PLUGIN_GROUPS: &[CommandGroup] = &[
     (
         "Backup commands",
-        &["backup", "list", "hold", "export", "report"],
+        &[
+            "backup", "list", "verify", "hold", "offsite", "export", "report",
+        ],
     ),
     ("Recovery commands", &["restore", "runbook"]),
     ("History commands", &["get", "history", "diff"]),
@@ -79,6 +81,14 @@ pub(crate) const PLUGIN_GROUPS: &[CommandGroup] = &[
     ),
     ("Other commands", &["move-resources", "version", "help"]),
 ];
+
+/// Adapts the examples of a command that the plugin shares with `etcd-lifeboat`.
+#[cfg(feature = "kubernetes")]
+pub(crate) fn with_plugin_examples(command: Command) -> Command {
+    let text = command.get_after_help().cloned().unwrap_or_default();
+    let text = text.to_string();
+    command.after_help(text.replace("  etcd-lifeboat ", "  kubectl lifeboat "))
+}
 
 /// Parses the arguments of this process, and exits after `--help` or a usage error.
 pub(crate) fn parse<P: Parser>(groups: &[CommandGroup]) -> P {

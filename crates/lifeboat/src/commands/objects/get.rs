@@ -33,16 +33,16 @@ Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "clean"])))]
 pub(crate) struct Args {
     #[command(flatten)]
-    objects: ObjectSelectorArgs,
+    pub(super) objects: ObjectSelectorArgs,
     #[command(flatten)]
-    point: PointInTimeArgs,
+    pub(super) point: PointInTimeArgs,
     /// With an off-site URL, include the most recent uploaded changes
     #[arg(long, requires = "from", conflicts_with_all = ["at", "at_revision"])]
     newest: bool,
     #[command(flatten)]
-    show: ObjectOutputArgs,
+    pub(super) show: ObjectOutputArgs,
     #[command(flatten)]
-    source: HistorySourceArgs,
+    pub(super) source: HistorySourceArgs,
     #[command(flatten)]
     raw: RawArgs,
     /// With --raw, print only the value, byte for byte

@@ -1,15 +1,12 @@
 //! Implements `kubectl lifeboat get`, `history`, `diff`, `top` and `upgrade-check`.
 
 use super::history_output::{self, HistoryFormat};
-use super::object_output::{self, ObjectOutputArgs};
-use super::top;
+use super::object_output;
 use super::upgrade_check::{self, TargetVersionArgs, UpgradeFormat};
+use super::{get, object_history, top};
 use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::process_setup::runtime;
-use crate::commands::objects::object_history::LogArgs;
-use crate::commands::objects::selector_args::{
-    ObjectSelectorArgs, PointInTimeArgs, parse_optional_time,
-};
+use crate::commands::objects::selector_args::{ObjectSelectorArgs, parse_optional_time};
 use kube::Client;
 use queries::remote::{BackupServerClient, RemoteHistory};
 use queries::{ClusterHistory, DiffQuery, GetQuery};
@@ -28,6 +25,9 @@ pub(crate) struct NodeSelectionArgs {
 ///
 /// Queries the backup servers on the control-plane nodes. Requires permission to exec into pods
 /// (get and create on pods/exec) and to list pods and DaemonSets in the backup servers' namespace.
+///
+/// With --from, reads a backup or snapshot instead. That needs no cluster and ignores the
+/// kubeconfig, including its default namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -36,14 +36,11 @@ Examples:
   kubectl lifeboat get deployments -A --at \"2026-12-20 22:00\"
 
 Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
+#[command(mut_args(require_from))]
 pub(crate) struct GetArgs {
     #[command(flatten)]
-    objects: ObjectSelectorArgs,
-    #[command(flatten)]
-    point: PointInTimeArgs,
-    #[command(flatten)]
-    show: ObjectOutputArgs,
-    #[command(flatten)]
+    query: get::Args,
+    #[command(flatten, next_help_heading = None)]
     nodes: NodeSelectionArgs,
 }
 
@@ -51,18 +48,20 @@ pub(crate) struct GetArgs {
 ///
 /// Queries the backup servers on the control-plane nodes, which keep a log of all changes for the
 /// last few days. Status-only changes are omitted unless you pass --status.
+///
+/// With --from, reads continuous off-site backups instead. That needs no cluster and ignores the
+/// kubeconfig, including its default namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   kubectl lifeboat history deployment/web -n shop
   kubectl lifeboat history deployment/web -n shop --since 2d -p
   kubectl lifeboat history all -n shop --since 1h")]
+#[command(mut_args(require_from))]
 pub(crate) struct LogInClusterArgs {
     #[command(flatten)]
-    objects: ObjectSelectorArgs,
-    #[command(flatten)]
-    log: LogArgs,
-    #[command(flatten)]
+    query: object_history::Args,
+    #[command(flatten, next_help_heading = None)]
     nodes: NodeSelectionArgs,
 }
 
@@ -129,6 +128,17 @@ pub(crate) struct UpgradeCheckArgs {
     nodes: NodeSelectionArgs,
 }
 
+/// Restricts the flags that have no effect on a query to the backup servers.
+fn require_from(flag: clap::Arg) -> clap::Arg {
+    match flag.get_long().unwrap_or_default() {
+        "from" | "newest" => flag.conflicts_with("node"),
+        "backup-dir" | "encryption-config" | "etcd-prefix" | "offsite-key" | "raw" => {
+            flag.requires("from").conflicts_with("node")
+        }
+        _ => flag,
+    }
+}
+
 impl NodeSelectionArgs {
     pub(crate) fn servers(&self, client: &Client) -> BackupServerClient {
         BackupServerClient {
@@ -147,8 +157,13 @@ impl NodeSelectionArgs {
 }
 
 pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
+    let GetArgs { query: args, nodes } = args;
+    if args.source.from.is_some() {
+        os::process::raise_open_files_limit();
+        return get::run(args);
+    }
     let runtime = runtime()?;
-    let (history, namespace) = args.nodes.history(&runtime)?;
+    let (history, namespace) = nodes.history(&runtime)?;
     let query = GetQuery {
         objects: args.objects.to_selector(&namespace),
         at: args.point.point_in_time()?,
@@ -157,10 +172,15 @@ pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
 }
 
 pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
+    let LogInClusterArgs { query: args, nodes } = args;
+    if args.source.from.is_some() {
+        os::process::raise_open_files_limit();
+        return object_history::run(args);
+    }
     // Report an invalid time before connecting. The default namespace is filled in afterward.
     let mut query = args.log.query(args.objects.to_selector(""))?;
     let runtime = runtime()?;
-    let (history, namespace) = args.nodes.history(&runtime)?;
+    let (history, namespace) = nodes.history(&runtime)?;
     query.objects = args.objects.to_selector(&namespace);
     history_output::print(args.log.output, args.log.patch, |sink| {
         history.log(&query, sink)

@@ -30,11 +30,11 @@ Examples:
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "sum", "status"])))]
 pub(crate) struct Args {
     #[command(flatten)]
-    objects: ObjectSelectorArgs,
+    pub(super) objects: ObjectSelectorArgs,
     #[command(flatten)]
-    log: LogArgs,
+    pub(super) log: LogArgs,
     #[command(flatten)]
-    source: HistorySourceArgs,
+    pub(super) source: HistorySourceArgs,
     #[command(flatten)]
     raw: RawArgs,
 }

@@ -32,7 +32,7 @@ Examples:
   etcd-lifeboat offsite fetch s3://backups/etcd latest --offsite-key backup.key
   etcd-lifeboat offsite fetch s3://backups/etcd latest --offsite-key backup.key \\
       --node node-1 --not-after 2026-11-22T03:15:00Z")]
-pub(super) struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     dest: DestinationArgs,
     /// Name of the backup, or `latest`

@@ -32,7 +32,7 @@ use std::path::PathBuf;
 Examples:
   etcd-lifeboat offsite list s3://backups/etcd
   etcd-lifeboat offsite list s3://backups/etcd --node node-1 --output json")]
-pub(super) struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     dest: DestinationArgs,
     #[command(flatten)]

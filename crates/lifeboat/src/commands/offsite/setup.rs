@@ -23,7 +23,7 @@ use text::manual_steps::format_numbered;
 #[command(after_help = "\
 Examples:
   etcd-lifeboat offsite keygen backup.key > backup.pub")]
-pub(super) struct KeygenArgs {
+pub(crate) struct KeygenArgs {
     /// Path for the private key. If the file already exists, print its public key instead of
     /// generating a new one
     file: PathBuf,
@@ -60,7 +60,7 @@ pub(super) fn keygen(args: KeygenArgs) -> anyhow::Result<u8> {
 #[command(after_help = "\
 Examples:
   etcd-lifeboat offsite lifecycle s3://backups/etcd > lifecycle.json")]
-pub(super) struct LifecycleArgs {
+pub(crate) struct LifecycleArgs {
     /// Off-site destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
     #[arg(value_name = "URL")]
     place: StoreUrl,

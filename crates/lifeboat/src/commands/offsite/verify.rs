@@ -23,7 +23,7 @@ use text::escape::counted;
 Examples:
   etcd-lifeboat offsite verify s3://backups/etcd --offsite-key backup.key
   etcd-lifeboat offsite verify s3://backups/etcd --offsite-key backup.key --all --node node-1")]
-pub(super) struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     dest: DestinationArgs,
     #[command(flatten)]
