@@ -1,13 +1,13 @@
 //! Generates CycloneDX 1.5 and SPDX 2.3 bills of materials for vulnerability and license scanners.
 
-use crate::dependencies::Dependency;
+use crate::dependencies::{Dependency, runtime_libraries};
 use crate::source::CheckoutInfo;
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::process::Command;
 use xtask::command::output;
 
-/// Rust's standard library, which no crate list includes. For the release targets it bundles musl.
+/// Rust's standard library, which no crate list includes.
 struct StandardLibrary {
     version: String,
 }
@@ -24,7 +24,7 @@ impl StandardLibrary {
 }
 
 /// Renders a document that conforms to `bom-1.5.schema.json`.
-pub(crate) fn cyclonedx(dependencies: &[Dependency], sha256: &str) -> Result<String> {
+pub(crate) fn cyclonedx(triple: &str, dependencies: &[Dependency], sha256: &str) -> Result<String> {
     let component = |dependency: &Dependency| {
         let Dependency { name, version, .. } = dependency;
         let mut component = json!({
@@ -48,11 +48,13 @@ pub(crate) fn cyclonedx(dependencies: &[Dependency], sha256: &str) -> Result<Str
         "version": std.version,
         "licenses": [{"expression": STD_LICENSE}],
     }));
-    components.push(json!({
-        "type": "library",
-        "name": "musl",
-        "licenses": [{"expression": "MIT"}],
-    }));
+    for (name, license) in runtime_libraries(triple) {
+        components.push(json!({
+            "type": "library",
+            "name": name,
+            "licenses": [{"expression": license}],
+        }));
+    }
     pretty(&json!({
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
@@ -70,6 +72,7 @@ pub(crate) fn cyclonedx(dependencies: &[Dependency], sha256: &str) -> Result<Str
 
 /// Renders an SPDX 2.3 document.
 pub(crate) fn spdx(
+    triple: &str,
     dependencies: &[Dependency],
     sha256: &str,
     source: &CheckoutInfo,
@@ -135,7 +138,9 @@ pub(crate) fn spdx(
         STD_LICENSE,
         None,
     ));
-    packages.push(package("SPDXRef-musl", "musl", "", "MIT", None));
+    for (name, license) in runtime_libraries(triple) {
+        packages.push(package(&format!("SPDXRef-{name}"), name, "", license, None));
+    }
     let relationship = |from: &str, kind: &str, to: &Value| json!({"spdxElementId": from, "relationshipType": kind, "relatedSpdxElement": to});
     let contained = packages.iter().skip(1);
     let mut relationships = vec![relationship(

@@ -31,7 +31,12 @@ pub fn output(command: &mut Command) -> Result<String> {
 
 /// Returns a command for the Cargo that started this process.
 pub fn cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    with_cargo_environment(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// Returns a command for Cargo or a program that wraps it.
+pub fn with_cargo_environment(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    let mut command = Command::new(program);
     command.current_dir(root());
     // Inheriting Cargo's variables for this package would rerun build scripts, and rebuild their
     // dependents, whenever the user and xtask take turns calling Cargo.

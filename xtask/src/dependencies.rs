@@ -31,6 +31,20 @@ struct Package {
     manifest_path: PathBuf,
 }
 
+/// Returns the name and license of each runtime library that a target's toolchain links statically.
+pub(crate) fn runtime_libraries(triple: &str) -> &'static [(&'static str, &'static str)] {
+    if triple.ends_with("windows-gnu") {
+        &[
+            ("libgcc", "GPL-3.0-or-later WITH GCC-exception-3.1"),
+            ("mingw-w64", "ZPL-2.1"),
+        ]
+    } else if triple.ends_with("darwin") {
+        &[("zig-compiler-rt", "MIT")]
+    } else {
+        &[("musl", "MIT")]
+    }
+}
+
 /// Returns the crates linked for a target, sorted by name.
 pub(crate) fn linked(triple: &str) -> Result<Vec<Dependency>> {
     // `cargo metadata` resolves features for the whole workspace, `cargo tree` for one package.

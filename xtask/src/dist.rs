@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use xtask::command::{cargo, output, root, run as run_command, target_dir};
 
+const CHECKSUMS: &str = "SHA256SUMS";
+
 /// A release architecture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
@@ -53,27 +55,31 @@ pub(crate) struct ReleaseBinary {
 /// Builds for all targets and prints a summary.
 pub(crate) fn run() -> Result<Vec<ReleaseBinary>> {
     let built = build_for(&TARGETS)?;
-    let mut sums = String::new();
+    std::fs::write(dist_dir().join(CHECKSUMS), "")?;
     for program in &built {
-        let bytes = std::fs::read(&program.path)?;
-        let name = program
-            .path
-            .file_name()
-            .context("binary path has no file name")?
-            .to_string_lossy();
-        let digest = sha256(&bytes);
-        let mib = bytes.len() as f64 / f64::from(1 << 20);
+        let mib = program.path.metadata()?.len() as f64 / f64::from(1 << 20);
         let runs = runs(program)
             .unwrap_or_else(|| format!("not run: {} is missing", program.target.emulator));
         println!("{}  {mib:.1} MiB, static; {runs}", program.path.display());
-        sums += &format!("{digest}  {name}\n");
-        let bom = program.path.with_extension("cdx.json");
-        std::fs::write(&bom, cyclonedx(&linked(program.target.triple)?, &digest)?)?;
-        println!("{}  CycloneDX SBOM", bom.display());
+        record(&program.path, program.target.triple)?;
     }
-    std::fs::write(dist_dir().join("SHA256SUMS"), &sums)?;
-    print!("{sums}");
     Ok(built)
+}
+
+/// Writes a binary's bill of materials, and appends its checksum.
+pub(crate) fn record(binary: &Path, triple: &str) -> Result<()> {
+    let name = binary.file_name().context("binary path has no file name")?;
+    let digest = sha256(&std::fs::read(binary)?);
+    let bom = binary.with_extension("cdx.json");
+    std::fs::write(&bom, cyclonedx(triple, &linked(triple)?, &digest)?)?;
+    println!("{}  CycloneDX SBOM", bom.display());
+    let line = format!("{digest}  {}\n", name.display());
+    print!("{line}");
+    let sums = dist_dir().join(CHECKSUMS);
+    Ok(std::fs::write(
+        &sums,
+        std::fs::read_to_string(&sums)? + &line,
+    )?)
 }
 
 /// Returns the hex digest, as `sha256sum` prints it.
@@ -125,14 +131,9 @@ fn build_for(targets: &[Target]) -> Result<Vec<ReleaseBinary>> {
     for target in targets {
         compile_for(&mut build, target)?;
     }
-    // For `--version`. A source archive has no Git history.
-    if let Ok(commit) = commit() {
-        build.env("ETCD_LIFEBOAT_COMMIT", commit);
-    }
-    run_command(build.env("RUSTFLAGS", rust_flags()).env(
-        "CFLAGS",
-        format!("-ffile-prefix-map={}=/cargo", cargo_home().display()),
-    ))?;
+    set_commit(&mut build);
+    set_flags(&mut build, "-C target-feature=+crt-static");
+    run_command(&mut build)?;
     let take = |target: &Target| {
         let path = dist_dir.join(file_name(target));
         let from = target_dir()
@@ -149,6 +150,13 @@ fn build_for(targets: &[Target]) -> Result<Vec<ReleaseBinary>> {
         Ok(ReleaseBinary { target, path })
     };
     targets.iter().map(take).collect()
+}
+
+/// Provides the commit for `--version`, except in a source archive, which has no Git history.
+pub(crate) fn set_commit(build: &mut Command) {
+    if let Ok(commit) = commit() {
+        build.env("ETCD_LIFEBOAT_COMMIT", commit);
+    }
 }
 
 /// Returns the current commit, with `-dirty` if there are uncommitted changes.
@@ -176,16 +184,21 @@ fn compile_for(cargo: &mut Command, target: &Target) -> Result<()> {
     if Command::new(linker).arg("--version").output().is_err() {
         bail!("{linker} is required to link for {architecture}: install Debian package {package}");
     }
-    if !has_standard_library(triple) {
-        run_command(Command::new("rustup").args(["target", "add", triple]))
-            .with_context(|| format!("cannot install the Rust standard library for {triple}"))?;
-    }
+    install_standard_library(triple)?;
     let upper = triple.to_uppercase().replace('-', "_");
     cargo
         .args(["--target", triple])
         .env(format!("CARGO_TARGET_{upper}_LINKER"), linker)
         .env(format!("CC_{}", triple.replace('-', "_")), linker);
     Ok(())
+}
+
+pub(crate) fn install_standard_library(triple: &str) -> Result<()> {
+    if has_standard_library(triple) {
+        return Ok(());
+    }
+    run_command(Command::new("rustup").args(["target", "add", triple]))
+        .with_context(|| format!("cannot install the Rust standard library for {triple}"))
 }
 
 fn has_standard_library(triple: &str) -> bool {
@@ -203,13 +216,14 @@ pub(crate) fn compile_for_the_other(cargo: &mut Command) -> Result<()> {
     compile_for(cargo, other.context("no other architecture to build for")?)
 }
 
-/// Remaps local paths, so that the build is reproducible on any machine.
-fn rust_flags() -> String {
-    format!(
-        "-C target-feature=+crt-static --remap-path-prefix={}=/cargo --remap-path-prefix={}=/etcd-lifeboat",
-        cargo_home().display(),
-        root().display()
-    )
+/// Sets `flags` for rustc, and remaps local paths so that the build is reproducible on any machine.
+pub(crate) fn set_flags(build: &mut Command, flags: &str) {
+    let crates = format!("{}=/cargo", cargo_home().display());
+    let own = format!("{}=/etcd-lifeboat", root().display());
+    let flags = format!("{flags} --remap-path-prefix={crates} --remap-path-prefix={own}");
+    build
+        .env("RUSTFLAGS", flags)
+        .env("CFLAGS", format!("-ffile-prefix-map={crates}"));
 }
 
 fn cargo_home() -> PathBuf {

@@ -1,6 +1,6 @@
 //! Collects the license texts of all linked libraries from their sources into one file.
 
-use crate::dependencies::{Dependency, linked};
+use crate::dependencies::{Dependency, linked, runtime_libraries};
 use crate::dist::ReleaseBinary;
 use anyhow::Result;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,13 +18,20 @@ pub(crate) fn of(programs: &[ReleaseBinary]) -> Result<String> {
     for built in programs {
         all.extend(linked(built.target.triple)?);
     }
-    texts(&all)
+    texts(&all, programs.iter().map(|built| built.target.triple))
 }
 
 /// Renders each text once, below the crates that use it. Crates without a text are listed first.
-pub(crate) fn texts(dependencies: &BTreeSet<Dependency>) -> Result<String> {
+pub(crate) fn texts(
+    dependencies: &BTreeSet<Dependency>,
+    triples: impl Iterator<Item = &'static str>,
+) -> Result<String> {
     let mut by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut missing = vec!["musl: MIT".to_string()];
+    let runtimes: BTreeSet<_> = triples.flat_map(runtime_libraries).collect();
+    let mut missing: Vec<_> = runtimes
+        .iter()
+        .map(|(name, license)| format!("{name}: {license}"))
+        .collect();
     // Workspace crates are under this project's license.
     for dependency in dependencies.iter().filter(|one| one.sha256.is_some()) {
         let name = format!("{} {}", dependency.name, dependency.version);

@@ -17,6 +17,7 @@ mod image_layout;
 mod licenses;
 mod manual;
 mod packages;
+mod plugins;
 mod recovery;
 mod release;
 mod skew;
@@ -69,8 +70,12 @@ enum Command {
     Skew(skew::Args),
     /// Build the documentation as a book, in target/book
     Book,
-    /// Build static binaries for all architectures
-    Dist,
+    /// Build static Linux binaries, and the kubectl plugin for macOS and Windows
+    Dist(release::Platforms),
+    /// Build the kubectl plugin for macOS and Windows without optimization
+    Plugins(plugins::Args),
+    /// Test the Windows plugin under Wine against a real cluster
+    Wine,
     /// Build a container image for all architectures
     Image,
     /// Build the release files in target/release-VERSION
@@ -132,7 +137,9 @@ fn main() -> anyhow::Result<()> {
         Command::Kubernetes(args) => in_cluster_crate("kubernetes", &args),
         Command::Cluster(args) => in_cluster_crate("cluster", &args),
         Command::Book => book::run(),
-        Command::Dist => dist::run().map(drop),
+        Command::Dist(platforms) => platforms.build().map(drop),
+        Command::Plugins(args) => plugins::run(&args),
+        Command::Wine => plugins::test_under_wine(),
         Command::Image => image::run(),
         Command::Release(args) => release::run(&args),
         Command::Packages => packages::run(),

@@ -1,12 +1,12 @@
 //! Implements `cargo xtask test`, which runs the lints and one of four test suites.
 
-use crate::{dist, image};
+use crate::{dist, image, plugins};
 use anyhow::{Context, Result, anyhow, bail};
 use std::io::Write;
 use std::process::Command;
 use std::time::Instant;
 use test_support::etcd_binaries::{ETCD_VERSION_ENV, EtcdMinorVersion, VERSIONS};
-use test_support::requirement::{IMAGE, SKIPS_FILE};
+use test_support::requirement::{IMAGE, SKIPS_FILE, WINDOWS_PLUGIN};
 use test_support::store_programs::OTHER_STORE;
 use xtask::command::{cargo, output, root, run as run_command, target_dir};
 use xtask::etcd;
@@ -148,6 +148,10 @@ fn lint() -> Result<()> {
         clippy.args(CLIPPY_NODE_ONLY);
     }
     run_command(clippy.args(DENY_WARNINGS))?;
+    match plugins::type_check() {
+        Ok(mut check) => run_command(&mut check)?,
+        Err(error) => println!("skipping the macOS and Windows check: {error:#}"),
+    }
     let mut doc = cargo();
     doc.args(["doc", "--workspace", "--no-deps", "--quiet"]);
     run_command(doc.env("RUSTDOCFLAGS", "-D warnings"))
@@ -159,6 +163,7 @@ fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
     let image = image::for_this_machine()?;
     let mut tests = runner.all_tests();
     tests.env(IMAGE, image);
+    tests.env(WINDOWS_PLUGIN, plugins::build_for_wine()?);
     run_tests(tests, skips)?;
     // Repeat the backup tests with each of the other etcd versions.
     for version in VERSIONS

@@ -11,6 +11,8 @@ pub const SKIPS_FILE: &str = "LIFEBOAT_TEST_SKIPS_FILE";
 /// Environment variable: the image for nodes with kubelets. `cargo xtask test --all` sets it to the
 /// release image. By default, the image contains the test build.
 pub const IMAGE: &str = "LIFEBOAT_TEST_IMAGE";
+/// The environment variable with the path of the Windows build of the kubectl plugin.
+pub const WINDOWS_PLUGIN: &str = "LIFEBOAT_TEST_WINDOWS_PLUGIN";
 
 /// Environment variable: a factor for timeouts on a slow host, such as `10` under emulation.
 pub const SLOWNESS: &str = "LIFEBOAT_TEST_SLOWNESS";

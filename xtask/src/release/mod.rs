@@ -10,6 +10,7 @@ mod signatures;
 use crate::bill_of_materials::{cyclonedx, spdx};
 use crate::dependencies::linked;
 use crate::dist::{self, ReleaseBinary, sha256};
+use crate::plugins::{self, PluginBinary};
 use crate::source::CheckoutInfo;
 use crate::{image, licenses, manual, packages};
 use anyhow::{Context, Result, ensure};
@@ -52,6 +53,25 @@ pub(crate) struct Args {
     /// Allow releasing with uncommitted changes
     #[arg(long)]
     allow_dirty: bool,
+    #[command(flatten)]
+    platforms: Platforms,
+}
+
+#[derive(Default, clap::Args)]
+pub(crate) struct Platforms {
+    /// Omit the kubectl plugin for macOS and Windows, which needs Zig and MinGW
+    #[arg(long)]
+    linux_only: bool,
+}
+
+impl Platforms {
+    pub(crate) fn build(&self) -> Result<(Vec<ReleaseBinary>, Vec<PluginBinary>)> {
+        if self.linux_only {
+            return Ok((dist::run()?, Vec::new()));
+        }
+        plugins::require_compilers()?;
+        Ok((dist::run()?, plugins::dist()?))
+    }
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
@@ -60,23 +80,29 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         changes.is_empty() || args.allow_dirty,
         "the working tree has uncommitted changes: commit them or pass --allow-dirty\n{changes}"
     );
-    let programs = match &args.programs {
-        Some(dir) => dist::built_in(dir)?,
-        None => dist::run()?,
+    let (programs, plugins) = match &args.programs {
+        Some(dir) if args.platforms.linux_only => (dist::built_in(dir)?, Vec::new()),
+        Some(dir) => (dist::built_in(dir)?, plugins::built_in(dir)?),
+        None => args.platforms.build()?,
     };
     let dir = target_dir().join(format!("release-{VERSION}"));
     if dir.exists() {
         std::fs::remove_dir_all(&dir).with_context(|| dir.display().to_string())?;
     }
     std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
-    make(&programs, args, &dir)?;
+    make(&programs, &plugins, args, &dir)?;
     print!("{}", std::fs::read_to_string(dir.join("README.txt"))?);
     println!("\n{}", dir.display());
     Ok(())
 }
 
 /// Builds a release from these binaries in an empty directory.
-fn make(programs: &[ReleaseBinary], args: &Args, dir: &Path) -> Result<()> {
+fn make(
+    programs: &[ReleaseBinary],
+    plugins: &[PluginBinary],
+    args: &Args,
+    dir: &Path,
+) -> Result<()> {
     let file = |name: &str| dir.join(format!("etcd-lifeboat-{VERSION}{name}"));
     let source = CheckoutInfo::read()?;
     let compiler = output(Command::new("rustc").arg("--version"))?;
@@ -87,13 +113,17 @@ fn make(programs: &[ReleaseBinary], args: &Args, dir: &Path) -> Result<()> {
     if !source.changes.is_empty() {
         notes += "The build includes uncommitted changes.\n";
     }
-    let licenses = write_libraries(programs, &source, dir)?;
+    if plugins.is_empty() {
+        notes += "The kubectl plugin for macOS and Windows is not included.\n";
+    }
+    let licenses = write_libraries(programs, plugins, &source, dir)?;
     programs::make(programs, &licenses, dir)?;
+    programs::make_plugins(plugins, &licenses, dir)?;
     packages::make(programs, &licenses, dir)?;
     // krew takes the name of the plugin from the name of the file.
     std::fs::write(
         dir.join("lifeboat.yaml"),
-        krew::manifest(programs, dir, &args.url)?,
+        krew::manifest(programs, plugins, dir, &args.url)?,
     )?;
 
     let digest = image::make(programs, &licenses, &file(".oci.tar"))?;
@@ -138,19 +168,31 @@ fn make(programs: &[ReleaseBinary], args: &Args, dir: &Path) -> Result<()> {
 /// Writes each binary's bills of materials and the license texts, and returns the license texts.
 fn write_libraries(
     programs: &[ReleaseBinary],
+    plugins: &[PluginBinary],
     source: &CheckoutInfo,
     dir: &Path,
 ) -> Result<String> {
     let mut all = BTreeSet::new();
+    let mut binaries = Vec::new();
     for built in programs {
-        let linked = linked(built.target.triple)?;
-        let sha256 = sha256(&std::fs::read(&built.path)?);
-        let file = |format| dir.join(format!("{}.{format}.json", programs::file_name(built)));
-        std::fs::write(file("cdx"), cyclonedx(&linked, &sha256)?)?;
-        std::fs::write(file("spdx"), spdx(&linked, &sha256, source)?)?;
+        binaries.push((built.target.triple, &built.path, programs::file_name(built)));
+    }
+    for built in plugins {
+        binaries.push((
+            built.target.triple,
+            &built.path,
+            programs::plugin_name(built),
+        ));
+    }
+    for (triple, path, name) in &binaries {
+        let linked = linked(triple)?;
+        let sha256 = sha256(&std::fs::read(path)?);
+        let file = |format| dir.join(format!("{name}.{format}.json"));
+        std::fs::write(file("cdx"), cyclonedx(triple, &linked, &sha256)?)?;
+        std::fs::write(file("spdx"), spdx(triple, &linked, &sha256, source)?)?;
         all.extend(linked);
     }
-    let texts = licenses::texts(&all)?;
+    let texts = licenses::texts(&all, binaries.iter().map(|(triple, ..)| *triple))?;
     std::fs::write(dir.join("LICENSES.txt"), &texts)?;
     Ok(texts)
 }

@@ -3,6 +3,7 @@
 use crate::archive::{Archive, gzip};
 use crate::dist::ReleaseBinary;
 use crate::manual;
+use crate::plugins::{PluginBinary, PluginTarget};
 use anyhow::Result;
 use std::path::Path;
 use xtask::command::root;
@@ -34,6 +35,31 @@ pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, to: &Path) -> Res
         std::fs::write(to.join(format!("{name}.tar.gz")), packed)?;
     }
     Ok(())
+}
+
+/// Packs each plugin with the licenses. krew extracts `.tar.gz` files on Windows too
+/// (`internal/download/downloader.go`).
+pub(crate) fn make_plugins(plugins: &[PluginBinary], licenses: &str, to: &Path) -> Result<()> {
+    let license = std::fs::read(root().join("LICENSE"))?;
+    for built in plugins {
+        let name = plugin_name(built);
+        let mut archive = Archive::new(Vec::new());
+        let binary = format!("{name}/kubectl-lifeboat{}", built.target.suffix);
+        archive.file(&binary, 0o755, &std::fs::read(&built.path)?)?;
+        archive.file(&format!("{name}/LICENSE"), 0o644, &license)?;
+        archive.file(&format!("{name}/LICENSES.txt"), 0o644, licenses.as_bytes())?;
+        std::fs::write(to.join(format!("{name}.tar.gz")), gzip(&archive.finish()?)?)?;
+    }
+    Ok(())
+}
+
+/// Returns the name of a plugin's archive, without `.tar.gz`.
+pub(crate) fn plugin_name(built: &PluginBinary) -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    let PluginTarget {
+        os, architecture, ..
+    } = built.target;
+    format!("kubectl-lifeboat-{version}-{os}-{architecture}")
 }
 
 /// Returns the name of a binary's archive, without `.tar.gz`.

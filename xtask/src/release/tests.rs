@@ -15,6 +15,7 @@ fn unsigned() -> Args {
         test_results: None,
         programs: None,
         allow_dirty: true,
+        platforms: Platforms::default(),
     }
 }
 
@@ -32,6 +33,14 @@ fn programs(dir: &Path) -> Option<[ReleaseBinary; 2]> {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         ReleaseBinary { target, path }
     }))
+}
+
+fn fake_plugins(dir: &Path) -> [PluginBinary; 3] {
+    plugins::TARGETS.map(|target| {
+        let path = dir.join(target.triple);
+        std::fs::write(&path, target.triple).unwrap();
+        PluginBinary { target, path }
+    })
 }
 
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -52,7 +61,7 @@ fn release_is_reproducible_and_has_valid_checksums() {
     let releases = ["first", "second"].map(|name| {
         let to = dir.path().join(name);
         std::fs::create_dir(&to).unwrap();
-        make(&programs, &unsigned(), &to).unwrap();
+        make(&programs, &fake_plugins(dir.path()), &unsigned(), &to).unwrap();
         to
     });
     let [first, second] = releases.each_ref().map(|dir| files(dir));
@@ -133,7 +142,24 @@ fn krew_takes_the_plugin() {
     };
     programs::make(&programs, "licences", dir.path()).unwrap();
     let url = "https://releases.example/etcd-lifeboat";
-    let manifest = krew::manifest(&programs, dir.path(), url).unwrap();
+    let plugins = fake_plugins(dir.path());
+    programs::make_plugins(&plugins, "licenses", dir.path()).unwrap();
+    let manifest = krew::manifest(&programs, &plugins, dir.path(), url).unwrap();
+    // The validator does not open the archives.
+    let files: Vec<_> = manifest
+        .lines()
+        .filter_map(|line| line.strip_prefix("    - from: "))
+        .collect();
+    assert_eq!(files.len(), 2 * (programs.len() + plugins.len()));
+    for file in files {
+        let archive = format!("{}.tar.gz", file.split_once('/').unwrap().0);
+        output(
+            Command::new("tar")
+                .args(["-tf", &archive, file])
+                .current_dir(&dir),
+        )
+        .unwrap();
+    }
     let path = dir.path().join("lifeboat.yaml");
     std::fs::write(&path, manifest).unwrap();
     let valid = output(
@@ -189,7 +215,7 @@ fn installs_a_release(commands: &str) {
         place
     };
     let [release, files, bin] = ["release", "registry", "bin"].map(place);
-    make(&programs, &unsigned(), &release).unwrap();
+    make(&programs, &[], &unsigned(), &release).unwrap();
     let registry = TestRegistry::start(
         Command::new(registry),
         "127.0.0.1",
@@ -264,7 +290,7 @@ fn a_release_is_verified_and_copied_to_a_registry_as_the_pages_say() {
         image_key: Some(place("keys/image.key")),
         ..unsigned()
     };
-    make(&programs, &signed, &place("release")).unwrap();
+    make(&programs, &[], &signed, &place("release")).unwrap();
 
     let registry = TestRegistry::start(
         Command::new(registry),
@@ -324,16 +350,20 @@ fn bills_of_materials_are_valid() {
     }
     let dir = tempfile::tempdir().unwrap();
     let source = CheckoutInfo::read().unwrap();
-    for target in dist::TARGETS {
-        let linked = linked(target.triple).unwrap();
+    // Windows has the most unusual license expressions.
+    for triple in [dist::TARGETS[0].triple, plugins::TARGETS[0].triple] {
+        let linked = linked(triple).unwrap();
         let has = |name: &str| linked.iter().any(|one| one.name == name);
         assert!(has("lifeboat") && has("ring") && has("tokio"), "{linked:?}");
         // These are build and test dependencies.
         assert!(!has("serde_derive") && !has("cc") && !has("test-support"));
         let sha256 = sha256(b"a program");
         for (name, text) in [
-            ("x.cdx.json", cyclonedx(&linked, &sha256).unwrap()),
-            ("x.spdx.json", spdx(&linked, &sha256, &source).unwrap()),
+            ("x.cdx.json", cyclonedx(triple, &linked, &sha256).unwrap()),
+            (
+                "x.spdx.json",
+                spdx(triple, &linked, &sha256, &source).unwrap(),
+            ),
         ] {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
