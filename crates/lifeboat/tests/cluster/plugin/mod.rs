@@ -7,6 +7,7 @@ mod runbook;
 mod space;
 mod unreliable_link;
 mod upgrade_check;
+mod windows;
 
 use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat, stale};
 use crate::support::node;
