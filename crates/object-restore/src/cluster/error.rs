@@ -9,6 +9,15 @@ use text::display::format_local;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectRestoreError {
+    #[error(transparent)]
+    InvalidSelector(#[from] kubernetes_objects::object_selection::InvalidResourceArgs),
+    #[error(
+        "cannot restore a namespace together with other namespaces or objects; run a separate \
+         command for each namespace"
+    )]
+    MixedSelection,
+    #[error("{problem}\nNamespace {namespace} does not currently exist. Check the spelling.")]
+    UnknownNamespace { namespace: String, problem: String },
     #[error("cannot read live objects from the cluster: {}", api_error_message(.0))]
     ReadLive(Box<kube::Error>),
     #[error("cannot read namespace {}: {}", .0, api_error_message(.1))]

@@ -91,8 +91,13 @@ pub(super) fn namespace_stub(name: &str) -> Value {
 }
 
 /// Returns `false` only if the API server confirms that the namespace does not exist.
-pub async fn has_namespace(api: &mut DynamicClient, name: &str) -> bool {
+pub(super) async fn has_namespace(api: &mut DynamicClient, name: &str) -> bool {
     !matches!(api.get(&namespace_stub(name)).await, Ok(None))
+}
+
+/// Returns `true` only if the API server confirms that the namespace is being deleted.
+pub async fn is_namespace_terminating(api: &mut DynamicClient, name: &str) -> bool {
+    matches!(api.get(&namespace_stub(name)).await, Ok(Some(found)) if is_being_deleted(&found))
 }
 
 /// Reads a namespace. If it is terminating, waits for the deletion to finish.

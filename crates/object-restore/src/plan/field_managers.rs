@@ -56,7 +56,8 @@ const USER_TOOLS: [&str; 46] = [
     "wget",
 ];
 
-fn is_user_tool(manager: &str) -> bool {
+/// Returns whether a field manager acts on behalf of users, as kubectl and Helm do.
+pub fn is_user_tool(manager: &str) -> bool {
     let manager = manager.to_lowercase();
     USER_TOOLS.iter().any(|tool| match tool.strip_suffix('*') {
         Some(prefix) => manager.starts_with(prefix),

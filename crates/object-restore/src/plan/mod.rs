@@ -33,6 +33,7 @@ mod undo_record;
 
 pub use build::{ObjectRestorePlan, build_restore_plan, strip_server_fields};
 pub use creation_edits::service_account_patch;
+pub use field_managers::is_user_tool;
 pub use gitops_warnings::{GitOpsWarning, gitops_warnings};
 pub use item::{ObjectAction, PlanItem};
 pub use json_fields::str_at;

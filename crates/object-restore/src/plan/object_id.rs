@@ -65,6 +65,14 @@ impl ObjectId {
         self.group.contains('.') && !self.group.ends_with(".k8s.io")
     }
 
+    /// Names the object and its namespace in a message.
+    pub fn qualified_name(&self) -> String {
+        text::escape::one_line(&match self.namespace.as_str() {
+            "" => self.to_string(),
+            namespace => format!("{self} in {namespace}"),
+        })
+    }
+
     pub(crate) fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
     }

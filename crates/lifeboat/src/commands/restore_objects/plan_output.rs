@@ -6,13 +6,12 @@ use crate::cli::prompt::report_step;
 use crate::commands::objects::object_output::{escape_if_terminal, yaml};
 use jiff::Timestamp;
 use object_restore::cluster::{
-    ApplyOutcome, ExportedManifest, ObjectRestoreEvent, UndoPlan, counted_kind,
+    ApplyOutcome, ExportedManifest, ObjectRestoreEvent, UndoPlan, counted_kind, pin_commands,
 };
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestorePlan, PlanItem};
 use queries::PointInTime;
 use std::collections::BTreeMap;
 use text::display::format_local;
-use text::shell::ShellCommand;
 
 fn row(action: &str, id: &ObjectId, note: &str) -> [String; 4] {
     let namespace = match id.namespace.as_str() {
@@ -69,23 +68,6 @@ pub(super) fn restore_plan(
     text
 }
 
-/// Makes suggested commands select the same point in time as this one. By default, they would use
-/// the most recent deletion, which may be that of an empty or faulty replacement object.
-fn pin_commands(notes: &str, at: Option<Timestamp>, requested: PointInTime) -> String {
-    const AGAIN: &str = "run this command again";
-    const RESTORE: &str = "kubectl lifeboat restore";
-    let restore = ShellCommand::new(RESTORE);
-    let (restore, at) = match requested {
-        PointInTime::Revision(revision) => (restore.option("--at-revision", revision), None),
-        PointInTime::Time(time) => (restore.option("--at", time), at),
-        PointInTime::Newest | PointInTime::BeforeDeletion => (restore, at),
-    };
-    let notes = notes.replace(RESTORE, &restore.to_string());
-    let Some(at) = at else { return notes };
-    let at = ShellCommand::fragment().option("--at", at);
-    notes.replace(AGAIN, &format!("{AGAIN} with {at}"))
-}
-
 pub(super) fn print_outcome(outcome: &ApplyOutcome) {
     output::print(&format!(
         "{} created, {} updated\n",
@@ -118,13 +100,6 @@ pub(super) fn summary(plan: &ObjectRestorePlan) -> String {
         .map(|(count, label)| format!("{count} {label}"))
         .collect();
     parts.join(", ")
-}
-
-pub(super) fn qualified_name(id: &ObjectId) -> String {
-    output::one_line(&match id.namespace.as_str() {
-        "" => id.to_string(),
-        namespace => format!("{id} in {namespace}"),
-    })
 }
 
 pub(super) fn undo_plan(plan: &UndoPlan) -> String {
@@ -167,34 +142,4 @@ pub(super) fn print_event(event: ObjectRestoreEvent<'_>) {
         _ => output::note,
     };
     print(&event.to_string());
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rerun_advice_adds_a_time_only_if_no_revision_was_given() {
-        let notes = "delete the PVC and run this command again";
-        let at = Some(Timestamp::UNIX_EPOCH);
-        assert_eq!(pin_commands(notes, at, PointInTime::Revision(7)), notes);
-        let pinned = pin_commands(notes, at, PointInTime::BeforeDeletion);
-        assert!(pinned.contains("again with --at"), "{pinned}");
-        assert!(pinned.contains("1970-01-01T00:00:00Z"), "{pinned}");
-    }
-
-    #[test]
-    fn suggested_restore_keeps_the_requested_point() {
-        let notes = "run: kubectl lifeboat restore job/j";
-        let pinned = |requested| pin_commands(notes, None, requested);
-        assert_eq!(pinned(PointInTime::BeforeDeletion), notes);
-        assert_eq!(
-            pinned(PointInTime::Revision(7)),
-            "run: kubectl lifeboat restore --at-revision 7 job/j"
-        );
-        assert_eq!(
-            pinned(PointInTime::Time(Timestamp::UNIX_EPOCH)),
-            "run: kubectl lifeboat restore --at 1970-01-01T00:00:00Z job/j"
-        );
-    }
 }

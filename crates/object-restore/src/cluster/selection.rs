@@ -1,23 +1,23 @@
 //! Converts the user's selection of objects into queries for the backup servers.
 
-use crate::commands::objects::selector_args::ObjectSelectorArgs;
+use super::error::ObjectRestoreError;
+use crate::requested_objects::is_namespace;
 use kubernetes_objects::object_selection::{ALL, VOLUMES, parse_resource_args};
-use object_restore::requested_objects::is_namespace;
+use queries::ObjectSelector;
 
 /// Expands a selection: a namespace includes its contents, and claims need their volumes.
-pub(super) fn with_dependencies(args: &ObjectSelectorArgs) -> anyhow::Result<ObjectSelectorArgs> {
-    let all = parse_resource_args(&args.what).map_err(anyhow::Error::msg)?;
+pub(super) fn with_dependencies(
+    args: &ObjectSelector,
+) -> Result<ObjectSelector, ObjectRestoreError> {
+    let all = parse_resource_args(&args.resources)?;
     let namespaces = all.iter().filter(|arg| is_namespace(arg));
     let namespaces: Vec<_> = namespaces.filter_map(|arg| arg.name.clone()).collect();
-    anyhow::ensure!(
-        namespaces.len() < 2 && (namespaces.is_empty() || all.len() == 1),
-        "cannot restore a namespace together with other namespaces or objects; run a \
-         separate command for each namespace"
-    );
+    if !namespaces.is_empty() && all.len() > 1 {
+        return Err(ObjectRestoreError::MixedSelection);
+    }
     if let Some(name) = namespaces.into_iter().next() {
-        return Ok(ObjectSelectorArgs {
-            all_namespaces: false,
-            what: vec![format!("namespace/{name}"), ALL.into(), VOLUMES.into()],
+        return Ok(ObjectSelector {
+            resources: vec![format!("namespace/{name}"), ALL.into(), VOLUMES.into()],
             namespace: Some(name),
             ..args.clone()
         });
@@ -36,20 +36,20 @@ pub(super) fn with_dependencies(args: &ObjectSelectorArgs) -> anyhow::Result<Obj
     } else {
         resources.push(VOLUMES.into());
     }
-    Ok(ObjectSelectorArgs {
-        what: resources,
+    Ok(ObjectSelector {
+        resources,
         ..args.clone()
     })
 }
 
 /// Splits a selection of several named objects into one query per object.
-pub(super) fn split_by_name(args: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs> {
-    let all = parse_resource_args(&args.what).unwrap_or_default();
+pub(super) fn split_by_name(args: &ObjectSelector) -> Vec<ObjectSelector> {
+    let all = parse_resource_args(&args.resources).unwrap_or_default();
     if all.len() < 2 || all.iter().any(|arg| arg.name.is_none()) {
         return vec![args.clone()];
     }
-    let selectors = all.into_iter().map(|arg| ObjectSelectorArgs {
-        what: vec![format!("{}/{}", arg.kind, arg.name.unwrap_or_default())],
+    let selectors = all.into_iter().map(|arg| ObjectSelector {
+        resources: vec![format!("{}/{}", arg.kind, arg.name.unwrap_or_default())],
         ..args.clone()
     });
     selectors.collect()
@@ -59,11 +59,10 @@ pub(super) fn split_by_name(args: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs
 mod tests {
     use super::*;
 
-    fn which(resources: &[&str]) -> ObjectSelectorArgs {
-        ObjectSelectorArgs {
-            what: resources.iter().map(|arg| (*arg).to_string()).collect(),
+    fn which(resources: &[&str]) -> ObjectSelector {
+        ObjectSelector {
+            resources: resources.iter().map(|arg| (*arg).to_string()).collect(),
             namespace: Some("shop".into()),
-            all_namespaces: false,
             selector: None,
         }
     }
@@ -81,19 +80,22 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                with_dependencies(&which(resources)).unwrap().what,
+                with_dependencies(&which(resources)).unwrap().resources,
                 wider,
                 "{resources:?}"
             );
         }
         for resources in [&["namespace", "new"][..], &["ns/new"]] {
             let wider = with_dependencies(&which(resources)).unwrap();
-            assert_eq!(wider.what, ["namespace/new", "all", "persistentvolumes"]);
+            assert_eq!(
+                wider.resources,
+                ["namespace/new", "all", "persistentvolumes"]
+            );
             assert_eq!(wider.namespace.as_deref(), Some("new"));
         }
         let mut everywhere = which(&["ns/new"]);
-        everywhere.all_namespaces = true;
-        assert!(!with_dependencies(&everywhere).unwrap().all_namespaces);
+        everywhere.namespace = None;
+        assert!(with_dependencies(&everywhere).unwrap().namespace.is_some());
         for wrong in [&["cm/"][..], &["ns/a", "ns/b"], &["ns/a", "cm/b"]] {
             assert!(with_dependencies(&which(wrong)).is_err(), "{wrong:?}");
         }

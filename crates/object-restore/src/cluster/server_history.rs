@@ -1,11 +1,11 @@
 //! Answers the history queries of a restore by asking the backup servers on the nodes, and collects
 //! the objects from their responses.
 
-use jiff::Timestamp;
-use object_restore::cluster::{
+use super::history_source::{
     ObjectHistoryError, ObjectHistorySource, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
 };
-use object_restore::plan::ObjectId;
+use crate::plan::ObjectId;
+use jiff::Timestamp;
 use queries::remote::{BackupServerClient, command};
 use queries::result_line::{
     ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
@@ -14,8 +14,8 @@ use queries::{GetQuery, LogQuery, ObjectSelector};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-pub(super) struct ServerHistory {
-    pub(super) servers: BackupServerClient,
+pub struct ServerHistory {
+    pub servers: BackupServerClient,
 }
 
 fn selector(resources: &[String], namespace: &str) -> ObjectSelector {
