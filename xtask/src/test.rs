@@ -54,6 +54,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
     run_command(cargo().args(["fmt", "--all", "--check"]))?;
     deny()?;
+    lint_web_ui()?;
     // Later steps reuse this build. Selecting fewer packages would change features and rebuild.
     run_command(cargo().args(["build", "--workspace", "--all-targets", "--quiet"]))?;
     let mut missing = etcd::provide();
@@ -238,6 +239,22 @@ fn report_skipped(skipped: &[String], require_all: bool) -> Result<()> {
             "{} tests were skipped, but all tests are required",
             skipped.len()
         );
+    }
+    Ok(())
+}
+
+/// Lints and type-checks the web UI's script. This also installs the packages for the browser test.
+fn lint_web_ui() -> Result<()> {
+    if Command::new("npm").arg("--version").output().is_err() {
+        println!("skipping the web UI's lints: npm is not installed");
+        return Ok(());
+    }
+    for args in [["ci", "--no-audit"], ["run", "lint"]] {
+        run_command(
+            Command::new("npm")
+                .args(args)
+                .current_dir(root().join("crates/ui")),
+        )?;
     }
     Ok(())
 }

@@ -123,6 +123,14 @@ impl<'f> LogHistory<'f> {
         Ok(())
     }
 
+    /// Returns the records of `first_key` and all later keys, ordered by key and revision.
+    pub fn records_from(
+        &self,
+        first_key: &[u8],
+    ) -> Result<MultiSegmentCursor<'_, 'f>, MultiSegmentError> {
+        MultiSegmentCursor::starting_at(&self.segments, first_key)
+    }
+
     /// Returns the state of a key at a revision.
     pub fn state(&self, key: &[u8], revision: i64) -> Result<LoggedKeyState, MultiSegmentError> {
         let mut found = None;

@@ -54,15 +54,25 @@ impl<'s, 'f> MultiSegmentCursor<'s, 'f> {
     where
         'f: 's,
     {
-        Self::with_budget(segments.collect(), prefix, BUDGET_BYTES)
+        Self::with_budget(segments.collect(), prefix, prefix, BUDGET_BYTES)
+    }
+
+    /// Opens a cursor over `first_key` and all later keys.
+    pub(crate) fn starting_at(
+        segments: &'s [Segment<'f>],
+        first_key: &[u8],
+    ) -> Result<Self, MultiSegmentError> {
+        Self::with_budget(segments.iter().collect(), b"", first_key, BUDGET_BYTES)
     }
 
     fn with_budget(
         segments: Vec<&'s Segment<'f>>,
         prefix: &[u8],
+        first_key: &[u8],
         budget_bytes: usize,
     ) -> Result<Self, MultiSegmentError> {
-        let shared = SharedBlockCache::new(prefix, window_bytes(&segments, budget_bytes));
+        let shared =
+            SharedBlockCache::new(prefix, first_key, window_bytes(&segments, budget_bytes));
         let windows = segments.into_iter().enumerate();
         let windows = windows.map(|(index, segment)| SegmentWindow::new(segment, index, &shared));
         let mut merged = MultiSegmentCursor {
@@ -323,7 +333,8 @@ mod tests {
             }
             let segments: Vec<_> = all.iter().map(segment).collect();
             let segments = segments.iter().collect();
-            let mut merged = MultiSegmentCursor::with_budget(segments, prefix.as_bytes(), budget_bytes).unwrap();
+            let key = prefix.as_bytes();
+            let mut merged = MultiSegmentCursor::with_budget(segments, key, key, budget_bytes).unwrap();
             let mut found = Vec::new();
             while let Some((record, index)) = merged.next().unwrap() {
                 let key = String::from_utf8(record.key.to_vec()).unwrap();

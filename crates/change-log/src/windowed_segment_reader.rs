@@ -29,6 +29,8 @@ pub(crate) fn window_bytes(segments: &[&Segment<'_>], mut budget_bytes: usize) -
 /// State shared by the windows of all segments.
 pub(crate) struct SharedBlockCache {
     prefix: Box<[u8]>,
+    /// Keys before this one are skipped. It starts with `prefix`.
+    first_key: Box<[u8]>,
     window_bytes: usize,
     /// The most recently decompressed block. `block_of` holds its segment index and block index.
     block: Vec<u8>,
@@ -36,9 +38,10 @@ pub(crate) struct SharedBlockCache {
 }
 
 impl SharedBlockCache {
-    pub(crate) fn new(prefix: &[u8], window_bytes: usize) -> Self {
+    pub(crate) fn new(prefix: &[u8], first_key: &[u8], window_bytes: usize) -> Self {
         SharedBlockCache {
             prefix: prefix.into(),
+            first_key: first_key.into(),
             window_bytes,
             block: Vec::new(),
             block_of: None,
@@ -84,7 +87,7 @@ impl<'s, 'f> SegmentWindow<'s, 'f> {
             index,
             bytes: Vec::new(),
             current: None,
-            rest: Some((segment.first_block_for(&shared.prefix), 0)),
+            rest: Some((segment.first_block_for(&shared.first_key), 0)),
         }
     }
 
@@ -131,8 +134,8 @@ impl<'s, 'f> SegmentWindow<'s, 'f> {
         while end < bytes.len() {
             let location = RecordLocation::at(bytes, end).ok_or(UNREADABLE_RECORD)?;
             let key = location.record(bytes).ok_or(UNREADABLE_RECORD)?.key;
-            if !key.starts_with(&shared.prefix) {
-                is_last = key > &*shared.prefix;
+            if !key.starts_with(&shared.prefix) || key < &*shared.first_key {
+                is_last = key > &*shared.first_key;
                 if is_last || start < end {
                     break;
                 }

@@ -10,6 +10,7 @@ pub mod backup_settings;
 pub mod cel_rules;
 pub mod conditions;
 pub mod drill_status;
+pub mod etcd_status;
 pub mod freshness;
 pub mod offsite_target;
 pub mod recovery_point_status;

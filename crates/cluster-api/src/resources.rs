@@ -11,6 +11,7 @@
 
 use crate::api_group::{ApiGroup, DynamicGroupResource};
 use crate::drill_status::DrillStatus;
+use crate::etcd_status::EtcdStatus;
 use crate::offsite_target::OffsiteTarget;
 use crate::recovery_point_status::RecoveryPointStatus;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
@@ -260,6 +261,9 @@ pub struct NodeBackupStatus {
     pub time_zone: String,
     /// The node's role in the etcd cluster.
     pub member: NodeMember,
+    /// The state of etcd at the time of the latest verified backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdStatus>,
     /// The latest verified backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<NodeBackupEntry>,

@@ -4,12 +4,37 @@ use std::time::Duration;
 
 /// A failed request to the API server, as a message for the user.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct ApiError(pub(crate) String);
+#[error("{message}")]
+pub struct ApiError {
+    pub(crate) message: String,
+    pub(crate) is_forbidden: bool,
+}
 
 impl ApiError {
     pub(crate) fn new(action: &str, error: &kube::Error) -> Self {
-        ApiError(format!("cannot {action}: {}", api_error_message(error)))
+        ApiError {
+            message: format!("cannot {action}: {}", api_error_message(error)),
+            is_forbidden: is_forbidden(error),
+        }
+    }
+}
+
+impl From<kube::Error> for ApiError {
+    fn from(error: kube::Error) -> Self {
+        ApiError {
+            message: api_error_message(&error),
+            is_forbidden: is_forbidden(&error),
+        }
+    }
+}
+
+pub(crate) fn is_forbidden(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => status.code == 403,
+        kube::Error::UpgradeConnection(kube::client::UpgradeConnectionError::ProtocolSwitch(
+            code,
+        )) => *code == 403,
+        _ => false,
     }
 }
 

@@ -26,6 +26,12 @@ pub struct FieldChange {
     pub to: Option<Value>,
 }
 
+impl FieldChange {
+    pub fn is_status(&self) -> bool {
+        self.field.split(['.', '[']).next() == Some("status")
+    }
+}
+
 /// Returns the fields that differ between two versions of an object, ignoring bookkeeping fields.
 #[must_use]
 pub fn diff_fields(from: &Value, to: &Value) -> Vec<FieldChange> {

@@ -12,6 +12,8 @@ pub mod object_selection;
 mod post_restore_review;
 mod read_object_fields;
 mod resource_types;
+pub mod secrets;
+mod status_update;
 pub mod stored;
 mod volume_attachments;
 
@@ -29,4 +31,5 @@ pub use read_object_fields::{
     object_uid, parse_type_meta, renewed_at_s, volume_handle, written_at, written_by,
 };
 pub use resource_types::{ResourceType, built_in_resources, kubectl_name};
+pub use status_update::is_status_update;
 pub use volume_attachments::{VolumeAttachment, volume_attachments};

@@ -95,6 +95,11 @@ enum Command {
     SendBackup(send_backup::Args),
     Space(Box<space::Args>),
     Top(commands::objects::top::Args),
+    #[cfg(feature = "kubernetes")]
+    Ui(commands::ui::Args),
+    #[cfg(feature = "kubernetes")]
+    #[command(hide = true)]
+    UiSession(commands::ui::SessionArgs),
     UpgradeCheck(Box<commands::objects::upgrade_check::Args>),
     #[cfg(feature = "kubernetes")]
     Sidecar(sidecar::Args),
@@ -126,6 +131,8 @@ impl Command {
             | Command::Logbook(_)
             | Command::SendBackup(_)
             | Command::Space(_) => Some(ExpectedMemoryUsage::Light),
+            #[cfg(feature = "kubernetes")]
+            Command::UiSession(_) => Some(ExpectedMemoryUsage::Session),
             Command::Drill(_) => Some(ExpectedMemoryUsage::Heavy),
             _ => self.is_node_local().then_some(ExpectedMemoryUsage::Heavy),
         }
@@ -153,7 +160,7 @@ impl Command {
             | Command::UpgradeCheck(_)
             | Command::Verify(_) => true,
             #[cfg(feature = "kubernetes")]
-            Command::VolumeServer(_) => true,
+            Command::UiSession(_) | Command::VolumeServer(_) => true,
             #[cfg(feature = "offsite")]
             Command::Offsite(_) => true,
             // `cluster-restore` and `drill` start etcd.
@@ -173,7 +180,8 @@ impl Command {
             | Command::Runbook(_)
             | Command::Sidecar(_)
             | Command::SidecarCredential(_)
-            | Command::Status(_) => false,
+            | Command::Status(_)
+            | Command::Ui(_) => false,
         }
     }
 }
@@ -229,6 +237,7 @@ Examples:
     Report(commands::report::Args),
     Space(Box<space::kubectl_plugin::Args>),
     Top(Box<kubectl_plugin::TopArgs>),
+    Ui(Box<commands::ui::PluginArgs>),
     UpgradeCheck(Box<kubectl_plugin::UpgradeCheckArgs>),
     Verify(Box<verify::Args>),
     /// Print the version
@@ -271,6 +280,7 @@ fn run() -> ExitCode {
                 PluginCommand::Runbook(args) => runbook::run(args),
                 PluginCommand::Space(args) => space::kubectl_plugin::run(*args),
                 PluginCommand::Top(args) => kubectl_plugin::top(*args),
+                PluginCommand::Ui(args) => commands::ui::run_plugin(*args),
                 PluginCommand::UpgradeCheck(args) => kubectl_plugin::upgrade_check(*args),
                 PluginCommand::Verify(args) => verify::run(*args),
                 PluginCommand::Version => print_version(&PluginCli::command()),
@@ -327,6 +337,10 @@ fn run() -> ExitCode {
         Command::SendBackup(args) => send_backup::run(args),
         Command::Space(args) => space::run(*args),
         Command::Top(args) => commands::objects::top::run(args),
+        #[cfg(feature = "kubernetes")]
+        Command::Ui(args) => commands::ui::run(args, "etcd-lifeboat"),
+        #[cfg(feature = "kubernetes")]
+        Command::UiSession(args) => commands::ui::run_session(args),
         Command::UpgradeCheck(args) => commands::objects::upgrade_check::run(*args),
         #[cfg(feature = "kubernetes")]
         Command::Sidecar(args) => sidecar::run(args),

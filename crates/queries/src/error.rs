@@ -54,6 +54,8 @@ pub enum QueryError {
         .0.display()
     )]
     NoChangeLog(PathBuf),
+    #[error("these changes are no longer in the change log")]
+    Expired,
     #[error("{0} {DID_NOT_EXIST}")]
     DidNotExist(String),
     #[error(

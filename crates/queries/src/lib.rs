@@ -4,6 +4,8 @@
 //! [`local`] and `remote` both implement [`ClusterHistory`], which sends results to a
 //! [`ResultLineSink`] and warnings to a [`WarningHandler`]. [`result_line`] is their wire format.
 
+#[cfg(feature = "kubernetes")]
+pub mod browse;
 mod error;
 pub mod local;
 mod query;

@@ -44,3 +44,4 @@ pub mod scratch_dir;
 pub mod store_programs;
 pub mod systemd_machine;
 pub mod tools;
+pub mod web_ui;

@@ -42,7 +42,7 @@ fn escape_json_controls(json: &str) -> String {
 
 /// Returns whether a character changes the text direction or ends a line in some terminals.
 fn is_bidi_or_line_separator(char: char) -> bool {
-    matches!(char, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Like [`printable`], but also escapes line feeds, so that the result is one line.

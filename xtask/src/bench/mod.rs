@@ -12,6 +12,8 @@ mod objects;
 mod programs;
 mod report;
 mod restore;
+mod ui;
+mod week_of_changes;
 
 use anyhow::Result;
 use cost::{Cost, measure, print_medians};
@@ -59,6 +61,8 @@ enum What {
         #[arg(long, value_name = "FILE")]
         program: Option<PathBuf>,
     },
+    /// Benchmark the web UI with a week of changes against the equivalent commands
+    Ui(ui::Args),
     /// Benchmark snapshot verification against `etcdutl snapshot status`
     Verify {
         /// Size of the database
@@ -83,6 +87,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         What::Churn(args) => churn::run(args),
         What::Copies(args) => copies::run(args),
         What::Memory(args) => memory::run(args),
+        What::Ui(args) => ui::run(args),
         What::Objects(args) => objects::run(args),
         What::Restore {
             size_mib,

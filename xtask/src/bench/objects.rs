@@ -35,7 +35,7 @@ pub(super) struct Args {
 }
 
 /// A backup server that is stopped when the benchmark ends.
-struct BackupServer(Child);
+pub(super) struct BackupServer(Child);
 
 impl Drop for BackupServer {
     fn drop(&mut self) {
@@ -45,7 +45,7 @@ impl Drop for BackupServer {
 }
 
 impl BackupServer {
-    fn start(lifeboat: &Path, server: &TestEtcd, repository: &Path) -> Result<Self> {
+    pub(super) fn start(lifeboat: &Path, server: &TestEtcd, repository: &Path) -> Result<Self> {
         let mut command = Command::new(lifeboat);
         command
             .args(["backup-server", "--schedule", "@every 1s", "--min-free=1"])
@@ -142,12 +142,12 @@ fn last_revision(log: &Path) -> i64 {
     revisions.max().unwrap_or_default()
 }
 
-fn wait_for_log(log: &Path, server: &TestEtcd) -> Result<()> {
+pub(super) fn wait_for_log(log: &Path, server: &TestEtcd) -> Result<()> {
     let revision = server.client().member_id_and_revision().1;
     wait_until_it_is(log, |log| last_revision(log) >= revision)
 }
 
-fn wait_until_it_is(path: &Path, is_ready: impl Fn(&Path) -> bool) -> Result<()> {
+pub(super) fn wait_until_it_is(path: &Path, is_ready: impl Fn(&Path) -> bool) -> Result<()> {
     let start = Instant::now();
     while !is_ready(path) {
         if start.elapsed() > PATIENCE {

@@ -2,6 +2,7 @@
 
 mod node;
 mod transcript;
+mod ui;
 
 use anyhow::{Context, Result, bail, ensure};
 use node::{Node, Stop};
@@ -21,6 +22,9 @@ pub(crate) struct Args {
     /// Also show the logs of the backup servers and the full output of every command
     #[arg(long)]
     verbose: bool,
+    /// Record a sample incident, and open the web UI on its backups
+    #[arg(long, conflicts_with = "svg")]
+    ui: bool,
     /// Save a picture of the output, such as docs/images/demo.svg
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
@@ -29,12 +33,16 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let binaries = etcd::provide_one()?;
     eprintln!("Building etcd-lifeboat. The first build takes a few minutes.");
-    // The Kubernetes client is not needed, and would double the build time.
+    // Only the UI needs the Kubernetes client, which doubles the build time.
     let mut build = cargo();
     build.args(["build", "-p", "lifeboat", "--no-default-features"]);
+    build.args(args.ui.then_some("--features=kubernetes"));
     run_command(build.args((!args.verbose).then_some("--quiet")))?;
 
     let transcript = Transcript::new(args.verbose);
+    if args.ui {
+        return ui::run(&binaries, &transcript, &Stop::on_ctrl_c());
+    }
     tell_story(&binaries, &transcript, &Stop::on_ctrl_c())?;
     if let Some(path) = &args.svg {
         std::fs::write(path, transcript.svg())

@@ -50,7 +50,7 @@ impl<'a> Node<'a> {
         backups
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(super) fn command(&self, line: &str) -> Command {
         // setpriv ends the command if the demo is killed.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(self.program);

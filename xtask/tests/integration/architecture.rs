@@ -341,7 +341,7 @@ fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
 
 #[test]
 fn pure_code_uses_no_files_network_or_clock() {
-    const PURE: [&str; 38] = [
+    const PURE: [&str; 40] = [
         "backup/src/quota/forecast.rs",
         "change-log/src",
         "cluster-api/src",
@@ -378,7 +378,7 @@ fn pure_code_uses_no_files_network_or_clock() {
         "restore/src/etcd_fatal_log.rs",
         "restore/src/new_cluster",
         "restore/src/recovery_options/ranking.rs",
-        "text/src",
+        "text/src", "ui/src/index", "ui/src/verdict.rs",
         "upgrade-check/src",
     ];
     let is_forbidden = |path: &Module| {

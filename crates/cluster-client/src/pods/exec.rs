@@ -87,6 +87,17 @@ pub enum ExecError {
     NodeTimeout,
 }
 
+impl ExecError {
+    /// Returns whether the user may not find the pod or run commands in it.
+    pub fn is_forbidden(&self) -> bool {
+        match self {
+            ExecError::PodLookup(error) => error.is_forbidden,
+            ExecError::Refused(error) => crate::error::is_forbidden(error),
+            _ => false,
+        }
+    }
+}
+
 /// What a backup server rejected because it is older than the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldServerRejection {
@@ -123,12 +134,38 @@ pub async fn start(
     directory: &str,
     command: &[&str],
 ) -> Result<RemoteProcess, ExecError> {
+    start_with(client, pod, directory, command, AttachParams::default()).await
+}
+
+/// Like [`start`], for a command that reads what [`RemoteProcess::send`] writes.
+pub async fn start_interactive(
+    client: &Client,
+    pod: &ServerPod,
+    command: &[&str],
+) -> Result<RemoteProcess, ExecError> {
+    start_with(
+        client,
+        pod,
+        HOST_BACKUP_DIR,
+        command,
+        AttachParams::default().stdin(true),
+    )
+    .await
+}
+
+async fn start_with(
+    client: &Client,
+    pod: &ServerPod,
+    directory: &str,
+    command: &[&str],
+    params: AttachParams,
+) -> Result<RemoteProcess, ExecError> {
     let path = format!("--backup-path={directory}");
     let mut argv = vec!["/etcd-lifeboat"];
     argv.extend(command);
     argv.insert(2, &path);
     let pods = Request::new(format!("/api/v1/namespaces/{}/pods", pod.namespace));
-    let params = AttachParams::default().container(pod.container);
+    let params = params.container(pod.container);
     let request = pods.exec(&pod.name, argv, &params)?;
     tokio::time::timeout(RESPONSE_TIMEOUT, client.connect(request))
         .await

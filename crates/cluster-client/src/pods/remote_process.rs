@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::client::Connection;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, ReadHalf, SimplexStream, WriteHalf, simplex};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_tungstenite::tungstenite::Message;
 
@@ -19,6 +19,7 @@ const STDOUT_BYTES: usize = 1 << 18;
 /// Large enough that unread messages do not block the data.
 const STDERR_BYTES: usize = 1 << 16;
 // The first byte of each message (apimachinery: `pkg/util/remotecommand/constants.go`).
+const STDIN_CHANNEL: u8 = 0;
 const STDOUT_CHANNEL: u8 = 1;
 const STDERR_CHANNEL: u8 = 2;
 const STATUS_CHANNEL: u8 = 3;
@@ -28,6 +29,7 @@ const STATUS_CHANNEL: u8 = 3;
 /// Its streams end only after its status has arrived, so that a lost connection cannot be mistaken
 /// for the end of the output.
 pub struct RemoteProcess {
+    stdin: mpsc::UnboundedSender<Vec<u8>>,
     stdout: Option<ReadHalf<SimplexStream>>,
     stderr: Option<ReadHalf<SimplexStream>>,
     status: Option<oneshot::Receiver<Status>>,
@@ -39,19 +41,26 @@ impl RemoteProcess {
         let (stdout, mut to_stdout) = simplex(STDOUT_BYTES);
         let (stderr, mut to_stderr) = simplex(STDERR_BYTES);
         let (to_status, status) = oneshot::channel();
+        let (stdin, input) = mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
-            if let Some(status) = receive(connection, &mut to_stdout, &mut to_stderr).await {
+            if let Some(status) = receive(connection, input, &mut to_stdout, &mut to_stderr).await {
                 let _ = to_status.send(status);
                 let _ = to_stdout.shutdown().await;
                 let _ = to_stderr.shutdown().await;
             }
         });
         RemoteProcess {
+            stdin,
             stdout: Some(stdout),
             stderr: Some(stderr),
             status: Some(status),
             task,
         }
+    }
+
+    /// Writes to the command's standard input. A lost connection shows in the status.
+    pub fn send(&self, bytes: &[u8]) {
+        let _ = self.stdin.send([&[STDIN_CHANNEL], bytes].concat());
     }
 
     pub fn stdout(&mut self) -> Option<ReadHalf<SimplexStream>> {
@@ -77,14 +86,23 @@ impl Drop for RemoteProcess {
 
 async fn receive(
     connection: Connection,
+    mut input: mpsc::UnboundedReceiver<Vec<u8>>,
     stdout: &mut WriteHalf<SimplexStream>,
     stderr: &mut WriteHalf<SimplexStream>,
 ) -> Option<Status> {
     let mut socket = connection.into_stream();
     loop {
+        let received = tokio::select! {
+            received = tokio::time::timeout(PING_AFTER, socket.next()) => received,
+            Some(bytes) = input.recv() => {
+                // If the command has already exited, its error message is still to be read.
+                let _ = socket.send(Message::Binary(bytes.into())).await;
+                continue;
+            }
+        };
         // Ping only while nothing arrives. A server that has written everything and closed its
         // socket answers a ping with a reset, which discards the output that is still under way.
-        let Ok(message) = tokio::time::timeout(PING_AFTER, socket.next()).await else {
+        let Ok(message) = received else {
             socket.send(Message::Ping(Vec::new().into())).await.ok()?;
             continue;
         };

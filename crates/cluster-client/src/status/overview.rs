@@ -19,10 +19,11 @@ use crate::status::warnings;
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::StatusReason;
 use cluster_api::drill_status::DrillStatus;
+use cluster_api::etcd_status::EtcdStatus;
 use cluster_api::freshness::{NodeFreshness, NodeFreshnessInput, evaluate_node};
 use cluster_api::resources::{
-    Backup, DEFAULT_BACKUP, FormerClusterStatus, HistoryStatus, NodeBackup, NodeBackupEntry,
-    NodeMember, OffsiteStatus, OtherEtcdStatus, UpgradeStatus, VolumeStatus,
+    Backup, ChangeLogStatus, DEFAULT_BACKUP, FormerClusterStatus, HistoryStatus, NodeBackup,
+    NodeBackupEntry, NodeMember, OffsiteStatus, OtherEtcdStatus, UpgradeStatus, VolumeStatus,
 };
 use cluster_api::validation::{ValidatedBackupSpec, validate};
 use jiff::tz::TimeZone;
@@ -108,6 +109,12 @@ pub struct NodeOverview {
     /// Other etcd clusters on the node that store some of the Kubernetes objects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_etcds: Vec<OtherEtcdStatus>,
+    #[serde(skip)]
+    pub member: NodeMember,
+    #[serde(skip)]
+    pub etcd: Option<EtcdStatus>,
+    #[serde(skip)]
+    pub change_log: Option<ChangeLogStatus>,
 }
 
 pub async fn read_overview(
@@ -443,5 +450,8 @@ fn row(observation: &NodeFreshnessInput<'_>, verdict: NodeFreshness) -> NodeOver
         next_upgrade: status.next_upgrade,
         former_clusters: status.former_clusters,
         other_etcds: status.other_etcds,
+        member: status.member,
+        etcd: status.etcd,
+        change_log: status.change_log,
     }
 }

@@ -3,7 +3,7 @@
 //! The user's command records that in a ConfigMap, so the operator needs no permissions for it.
 
 use crate::cluster_info::{read_cluster_info, read_namespace};
-use crate::error::{ApiError, api_error_message};
+use crate::error::ApiError;
 use crate::lenient_decode::{self, MaybeParsed};
 use crate::object_names::is_control_plane;
 use crate::pods::server_lookup::{server_image, server_selector};
@@ -152,8 +152,8 @@ pub async fn record_generated(
     inputs: &RunbookInputs,
     now: Timestamp,
 ) -> Result<(), ApiError> {
-    let nodes =
-        serde_json::to_string(&inputs.nodes).map_err(|error| ApiError(error.to_string()))?;
+    let nodes = serde_json::to_string(&inputs.nodes)
+        .map_err(|error| ApiError::from(kube::Error::SerdeError(error)))?;
     let map = ConfigMap {
         metadata: ObjectMeta {
             name: Some(NAME.into()),
@@ -169,9 +169,7 @@ pub async fn record_generated(
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &inputs.namespace);
     let params = PatchParams::apply(RUNBOOK_FIELD_MANAGER).force();
     let written = maps.patch(NAME, &params, &Patch::Apply(&map)).await;
-    written
-        .map(|_| ())
-        .map_err(|error| ApiError(api_error_message(&error)))
+    written.map(|_| ()).map_err(ApiError::from)
 }
 
 /// Returns the status of the last runbook, or `None` if there is none or it cannot be read.

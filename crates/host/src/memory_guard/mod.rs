@@ -100,6 +100,8 @@ pub enum ExpectedMemoryUsage {
     Light,
     /// Reads a database or the change log.
     Heavy,
+    /// Like `Light`, but runs indefinitely, so it must leave room for other commands.
+    Session,
 }
 
 /// A permit to run a memory-intensive command, released on drop.
@@ -132,11 +134,23 @@ fn cgroup_shared_with_server() -> Option<Cgroup> {
 
 /// Waits until no other command in the container is reading a database or the change log.
 pub fn acquire_permit() -> Result<MemoryPermit, MemoryGuardError> {
+    acquire_permit_within(MAX_WAIT)
+}
+
+/// Like [`acquire_permit`], but returns `None` instead of waiting.
+pub fn try_acquire_permit() -> Result<Option<MemoryPermit>, MemoryGuardError> {
+    match acquire_permit_within(Duration::ZERO) {
+        Err(MemoryGuardError::Timeout(_) | MemoryGuardError::TooManyCommands(_)) => Ok(None),
+        permit => permit.map(Some),
+    }
+}
+
+fn acquire_permit_within(max_wait: Duration) -> Result<MemoryPermit, MemoryGuardError> {
     let cgroup = cgroup_shared_with_server().filter(|_| !HAS_PERMIT.load(Ordering::Relaxed));
     let Some(cgroup) = cgroup else {
         return Ok(MemoryPermit(None));
     };
-    let lock = lock_limit_file(&cgroup)?;
+    let lock = lock_limit_file(&cgroup, max_wait)?;
     HAS_PERMIT.store(true, Ordering::Relaxed);
     Ok(MemoryPermit(Some(lock)))
 }
@@ -157,7 +171,15 @@ pub fn install_guard(
     let permit = if usage == ExpectedMemoryUsage::Heavy {
         acquire_permit()?
     } else {
-        check_command_limit(&cgroup)?;
+        let is_session = usage == ExpectedMemoryUsage::Session;
+        check_command_limit(
+            &cgroup,
+            if is_session {
+                MAX_COMMANDS / 2
+            } else {
+                MAX_COMMANDS
+            },
+        )?;
         MemoryPermit(None)
     };
     limit_allocations(&cgroup).map_err(MemoryGuardError::SetLimit)?;
@@ -167,10 +189,10 @@ pub fn install_guard(
     Ok(permit)
 }
 
-fn check_command_limit(cgroup: &Cgroup) -> Result<(), MemoryGuardError> {
+fn check_command_limit(cgroup: &Cgroup, limit: usize) -> Result<(), MemoryGuardError> {
     let others = cgroup.other_processes();
     let commands = others.iter().filter(|process| process.is_command()).count();
-    if commands >= MAX_COMMANDS {
+    if commands >= limit {
         return Err(MemoryGuardError::TooManyCommands(commands));
     }
     Ok(())
@@ -178,7 +200,7 @@ fn check_command_limit(cgroup: &Cgroup) -> Result<(), MemoryGuardError> {
 
 /// Locks the cgroup's limit file, which exactly these processes share. This avoids the need for a
 /// writable directory.
-fn lock_limit_file(cgroup: &Cgroup) -> Result<File, MemoryGuardError> {
+fn lock_limit_file(cgroup: &Cgroup, max_wait: Duration) -> Result<File, MemoryGuardError> {
     let failed = |source| MemoryGuardError::Lock {
         path: cgroup.limit_file.clone(),
         source,
@@ -193,10 +215,10 @@ fn lock_limit_file(cgroup: &Cgroup) -> Result<File, MemoryGuardError> {
             Err(error) => return Err(failed(error.into())),
         }
         if next_report.is_zero() {
-            check_command_limit(cgroup)?;
+            check_command_limit(cgroup, MAX_COMMANDS)?;
         }
         let waited = start.elapsed();
-        if waited >= MAX_WAIT {
+        if waited >= max_wait {
             return Err(MemoryGuardError::Timeout(waited));
         }
         if waited >= next_report {

@@ -38,7 +38,7 @@ pub(crate) const GROUPS: &[CommandGroup] = &[
         "Recovery commands",
         &["cluster-restore", "restore", "restore-keys", "runbook"],
     ),
-    ("History commands", &["get", "history", "diff"]),
+    ("History commands", &["get", "history", "diff", "ui"]),
     (
         "Troubleshooting commands",
         &[
@@ -74,7 +74,7 @@ pub(crate) const PLUGIN_GROUPS: &[CommandGroup] = &[
         ],
     ),
     ("Recovery commands", &["restore", "runbook"]),
-    ("History commands", &["get", "history", "diff"]),
+    ("History commands", &["get", "history", "diff", "ui"]),
     (
         "Troubleshooting commands",
         &["status", "space", "top", "upgrade-check", "support-bundle"],

@@ -12,5 +12,5 @@ pub(crate) mod process_setup;
 pub(crate) mod progress_bar;
 pub(crate) mod prompt;
 #[cfg(feature = "offsite")]
-mod signal_guard;
+pub(crate) mod signal_guard;
 pub(crate) mod verify_report;

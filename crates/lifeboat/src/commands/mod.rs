@@ -40,6 +40,8 @@ pub(crate) mod space;
 pub(crate) mod status;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod support_bundle;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod ui;
 pub(crate) mod verify;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod volume_server;

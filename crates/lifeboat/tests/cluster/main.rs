@@ -16,3 +16,4 @@ mod simulator;
 mod stored_objects;
 #[path = "../support/mod.rs"]
 mod support;
+mod ui;

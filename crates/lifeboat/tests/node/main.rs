@@ -21,5 +21,6 @@ mod server;
 mod space;
 #[path = "../support/mod.rs"]
 mod support;
+mod ui;
 mod upgrade_check;
 mod verify;

@@ -14,4 +14,5 @@ mod restore;
 mod sidecar;
 #[path = "../support/mod.rs"]
 mod support;
+mod ui;
 mod volumes;

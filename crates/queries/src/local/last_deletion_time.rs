@@ -9,7 +9,7 @@ use repository::directory::Repository;
 use state_view::{AccidentalDeletionVerdict, ChangeHistory, RequestedPoint};
 
 /// Controllers delete these routinely, so their deletions are ignored when `all` is selected.
-const ROUTINELY_DELETED: &[&str] = &[
+pub(super) const ROUTINELY_DELETED: &[&str] = &[
     "events",
     "leases",
     "endpointslices",

@@ -10,6 +10,8 @@ mod object_decoder;
 mod object_history;
 mod object_versions;
 mod run_upgrade_check;
+#[cfg(feature = "kubernetes")]
+pub mod session;
 mod top;
 mod usage_tally;
 

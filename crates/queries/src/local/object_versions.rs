@@ -146,7 +146,7 @@ fn managed_fields(object: &Value) -> Option<&Vec<Value>> {
 
 /// Returns the field manager that made a change, identified by its new `managedFields` entry.
 /// Entries for the `scale` subresource have no time, and a deletion adds no entry.
-fn find_field_manager<'n>(last: Option<&Value>, current: &'n Value) -> Option<&'n str> {
+pub(super) fn find_field_manager<'n>(last: Option<&Value>, current: &'n Value) -> Option<&'n str> {
     let Some(last) = last else {
         return last_writer(current).map(|(by, _)| by);
     };

@@ -14,10 +14,10 @@ use text::display::with_causes;
 use tokio::io::AsyncReadExt;
 
 /// How long a node may send nothing before it is skipped. A large database takes several seconds.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// An object is at most 1.5 MiB in etcd, but larger as JSON.
-const MAX_LINE_BYTES: usize = 64 << 20;
-const MAX_STDERR_BYTES: usize = 4096;
+pub(super) const MAX_LINE_BYTES: usize = 64 << 20;
+pub(super) const MAX_STDERR_BYTES: usize = 4096;
 
 /// An error that prevented every node from answering a query.
 #[derive(Debug, thiserror::Error)]
@@ -241,14 +241,14 @@ fn is_negative_answer(lines: &[ResultLine], error_text: &str) -> bool {
 
 /// Splits a remote command's stderr into progress lines and an error message.
 #[derive(Default)]
-struct StderrParser {
+pub(super) struct StderrParser {
     unfinished_line: Vec<u8>,
     error_text: String,
 }
 
 impl StderrParser {
     /// Consumes a chunk and returns the progress lines that it completes.
-    fn feed(&mut self, bytes: &[u8]) -> Vec<String> {
+    pub(super) fn feed(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut progress = Vec::new();
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.unfinished_line.extend_from_slice(piece);
@@ -266,7 +266,7 @@ impl StderrParser {
         progress
     }
 
-    fn into_error_message(self) -> Option<String> {
+    pub(super) fn into_error_message(self) -> Option<String> {
         let text = self.error_text + &String::from_utf8_lossy(&self.unfinished_line);
         // The Rust runtime prints this when an allocation exceeds the memory limit.
         if text.contains("memory allocation of") {

@@ -3,6 +3,7 @@
 mod backup_server_client;
 pub mod command;
 mod merge_histories;
+pub mod session;
 
 pub use backup_server_client::{
     BackupServerClient, FailedNodeQuery, NodeQueryError, RemoteQueryError,

@@ -10,6 +10,7 @@ use cluster_api::conditions::StatusReason::{
     OffsiteCopyFailed, OffsiteCopyLost, OffsiteCopyRecovered,
 };
 use cluster_api::drill_status::{CompletedDrill, DrillStatus};
+use cluster_api::etcd_status::EtcdStatus;
 use cluster_api::resources::{
     Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, MAX_NODE_BACKUP_ENTRIES,
     MAX_OTHER_ETCD_ENTRIES, NodeBackup, NodeBackupEntry, NodeBackupStatus, NodeMember, OffsiteCopy,
@@ -61,7 +62,7 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
         published_removals: 0,
     };
     let mut scans = state.subscribe_to_scans();
-    let mut outdated_crd_at: Option<std::time::Instant> = None;
+    let mut rejected_at = std::collections::HashMap::<_, std::time::Instant>::new();
     let mut retry = FIRST_RETRY;
     loop {
         if !state.is_active() {
@@ -73,9 +74,15 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
         }
         let view = state.status(Timestamp::now());
         let (mut status, attempts) = (build_status(&view), view.attempts);
+        let is_rejected = |field| {
+            rejected_at
+                .get(field)
+                .is_some_and(|at| at.elapsed() < CRD_RECHECK_INTERVAL)
+        };
         status
             .recovery_point
-            .take_if(|_| outdated_crd_at.is_some_and(|at| at.elapsed() < CRD_RECHECK_INTERVAL));
+            .take_if(|_| is_rejected("recoveryPoint"));
+        status.etcd.take_if(|_| is_rejected("etcd"));
         let writing = async {
             writer.write(status).await?;
             writer.publish_removals(&attempts).await;
@@ -91,9 +98,11 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
             Err(error) => {
                 let mut problem = api_error_message(&error);
                 // Server-side apply rejects the whole status if the CRD lacks one field.
-                if problem.contains(".recoveryPoint") {
-                    outdated_crd_at = Some(std::time::Instant::now());
-                    problem += "; omitting the recovery point until the CRDs are updated";
+                for field in ["recoveryPoint", "etcd"] {
+                    if problem.contains(&format!(".status.{field}")) {
+                        rejected_at.insert(field, std::time::Instant::now());
+                        problem += &format!("; omitting status.{field} until the CRDs are updated");
+                    }
                 }
                 tracing::warn!(
                     retry_s = retry.as_secs(),
@@ -340,6 +349,11 @@ fn build_status(view: &ServerStatus) -> NodeBackupStatus {
             .unwrap_or("UTC")
             .into(),
         member: member_role(view),
+        etcd: view
+            .inventory
+            .newest
+            .as_ref()
+            .map(EtcdStatus::from_metadata),
         last_verified: view.inventory.entries.first().map(to_backup_entry),
         last_attempt: last_attempt_status(view),
         problem: most_urgent_problem(view),

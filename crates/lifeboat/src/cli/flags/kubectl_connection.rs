@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
+use text::shell::ShellCommand;
 
 /// Flags that select the cluster.
 #[derive(Default, clap::Args)]
@@ -112,6 +113,38 @@ impl ClusterArgs {
         let context = context.map_or_else(String::new, |context| format!(" (context {context})"));
         let address = &settings.config.cluster_url;
         output::one_line(&format!("Target cluster: {address}{context}"))
+    }
+
+    /// Returns the cluster's name, and the flags with which another command selects the same cluster
+    /// even after the current context has changed. Credentials are omitted.
+    pub(crate) fn name_and_flags(&self) -> anyhow::Result<(String, ShellCommand)> {
+        let (settings, flags) = (self.client_factory()?.settings(), self.overrides());
+        // Context names are not unique, and the command may run in a shell with another KUBECONFIG.
+        let listed = std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty());
+        let mut files = flags.kubeconfig.map_or_else(
+            || listed.iter().flat_map(std::env::split_paths).collect(),
+            |file| vec![file],
+        );
+        let file = files
+            .pop()
+            .filter(|_| files.is_empty())
+            .map(std::path::absolute)
+            .transpose()?;
+        let server =
+            (flags.server.is_some() || !files.is_empty()).then_some(&settings.config.cluster_url);
+        let command = ShellCommand::fragment()
+            .options("--kubeconfig", file.iter().map(|file| file.display()))
+            .options("--context", &settings.context)
+            .options("--cluster", &flags.cluster)
+            .options("--server", server)
+            .options("--user", flags.user)
+            .options("--as", flags.as_user)
+            .options("--as-group", flags.as_groups);
+        let name = flags.server.or(flags.cluster).or(settings.context.clone());
+        Ok((
+            name.unwrap_or(settings.config.cluster_url.to_string()),
+            command,
+        ))
     }
 
     fn client_factory(&self) -> Result<&KubeClientFactory, kubeconfig::Error> {

@@ -97,7 +97,7 @@ pub(crate) struct EtcdPrefixArgs {
 }
 
 impl EtcdPrefixArgs {
-    pub(super) fn options(&self) -> LocalHistoryOptions {
+    pub(crate) fn options(&self) -> LocalHistoryOptions {
         LocalHistoryOptions {
             etcd_prefix: self.etcd_prefix.clone(),
             encryption_config: None,

@@ -1,0 +1,117 @@
+//! Tests `etcd-lifeboat ui` on a backup directory, a snapshot and an off-site URL.
+
+use crate::support::node::restore::log_backup;
+use crate::support::node::{backup_once, command, lifeboat, signal, text, told};
+use serde_json::json;
+use std::path::Path;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::TestEtcd;
+use test_support::web_ui::RunningUi;
+
+const WEB: &str = "/object?key=/registry/configmaps/shop/web";
+
+fn put(name: &str, color: &str, status: u32) -> TxnOperation {
+    let metadata = json!({"name": name, "namespace": "shop"});
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"color": color}, "status": status});
+    TxnOperation::Put(
+        format!("/registry/configmaps/shop/{name}").into(),
+        object.to_string().into(),
+        0,
+    )
+}
+
+fn start(source: &Path) -> RunningUi {
+    RunningUi::start(&mut command(&["ui", text(source)]))
+}
+
+#[test]
+fn every_change_is_counted_once_and_gaps_are_reported() {
+    let Some(etcd) = require_default().map(|binaries| TestEtcd::start(&binaries)) else {
+        return;
+    };
+    let (client, dir) = (etcd.client(), etcd.dir().join("backups"));
+    let record = || {
+        assert!(backup_once(&etcd, &dir, &[]).status.success());
+        log_backup(&dir);
+    };
+    // Enough changes for several blocks and time slices.
+    for (color, status) in [("red", 0), ("red", 1), ("blue", 1)] {
+        client.transact_many((0..30).map(|batch| {
+            (0..100)
+                .map(|number| put(&format!("{batch}-{number}"), color, status))
+                .collect()
+        }));
+    }
+    client.transact([put("web", "green", 0)]);
+    record();
+    let ui = start(&dir);
+    let page = ui.wait_for("/changes", "6001 recorded changes");
+    assert!(page.contains("Status updates</a></dt><dd>3000<"), "{page}");
+    ui.wait_for("/objects?q=cm+shop", "3001 objects");
+
+    client.delete(b"/registry/configmaps/shop/web", b"");
+    client.compact(client.transact([put("other", "red", 0)]));
+    client.transact([put("other", "blue", 0)]);
+    record();
+    let page = ui.wait_for(WEB, "are missing from this node");
+    assert!(
+        page.contains("no longer exists") && page.contains("green"),
+        "{page}"
+    );
+
+    for path in [
+        "/changes?at=soon",
+        "/changes?at=-009999-01-02T01:59:59Z&window=99999999999",
+        "/changes?at=9999-12-30T22:00:00Z&page=0&range=0",
+        "/object?key=%ff&b=x",
+        "/deleted?key=x",
+        "//example.com/",
+    ] {
+        let response = ui.get(path);
+        assert!(
+            response.contains("<h1") && !response.contains("href=\"//"),
+            "{path}: {response}"
+        );
+    }
+}
+
+#[test]
+fn snapshots_and_offsite_backups_open_without_a_cluster() {
+    let Some(etcd) = require_default().map(|binaries| TestEtcd::start(&binaries)) else {
+        return;
+    };
+    etcd.client().transact([put("web", "green", 0)]);
+    let ui = start(&etcd.snapshot("snapshot.db", &[]));
+    ui.wait_for(WEB, "green");
+    ui.wait_for("/deleted", "This source has no change log");
+    ui.wait_for("/", "not a live cluster");
+
+    let [dir, store, temp, key, public] =
+        ["backups", "store", "temp", "key", "key.pub"].map(|name| etcd.dir().join(name));
+    assert!(backup_once(&etcd, &dir, &[]).status.success());
+    std::fs::create_dir(&store).unwrap();
+    std::fs::write(&public, lifeboat(&["offsite", "keygen", text(&key)]).stdout).unwrap();
+    let url = format!("file://{}", store.display());
+    let output = lifeboat(&[
+        "offsite",
+        "copy",
+        &url,
+        "--backup-dir",
+        text(&dir),
+        "--recipients",
+        text(&public),
+    ]);
+    assert!(output.status.success(), "{}", told(&output));
+    let mut ui =
+        RunningUi::start(command(&["ui", &url, "--offsite-key", text(&key)]).env("TMPDIR", &temp));
+    ui.wait_for(WEB, "green");
+    assert_eq!(temp.read_dir().unwrap().count(), 1);
+    signal("-INT", &ui.child.id().to_string());
+    ui.child.wait().unwrap();
+    assert_eq!(
+        temp.read_dir().unwrap().count(),
+        0,
+        "the decrypted download was left behind"
+    );
+}
