@@ -6,6 +6,7 @@ use kube::api::{
     DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
 };
 use kube::core::Request;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -41,6 +42,13 @@ fn api_root_path(api_version: &str) -> String {
         "api"
     };
     format!("/{root}/{api_version}")
+}
+
+/// RBAC objects can have characters such as a space, `?` or `#` in their names, which kube does not
+/// escape (kubernetes/kubernetes: `ValidateRBACName` in `pkg/apis/rbac/validation`).
+fn name_in_path(object: &Value) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b':');
+    utf8_percent_encode(str_at(object, "/metadata/name"), ESCAPED).to_string()
 }
 
 fn not_served(object: &Value) -> kube::Error {
@@ -140,7 +148,7 @@ impl DynamicClient {
             Err(error) if http_status(&error) == 404 => return Ok(None),
             found => found?,
         };
-        let request = collection.get(str_at(object, "/metadata/name"), &GetParams::default());
+        let request = collection.get(&name_in_path(object), &GetParams::default());
         match self.request(request).await {
             Err(error) if http_status(&error) == 404 => Ok(None),
             found => found.map(Some),
@@ -198,7 +206,7 @@ impl DynamicClient {
             field_manager: Some(FIELD_MANAGER.into()),
         };
         let built = if exists {
-            collection.replace(str_at(&object, "/metadata/name"), &params, body)
+            collection.replace(&name_in_path(&object), &params, body)
         } else {
             collection.create(&params, body)
         };
@@ -220,7 +228,7 @@ impl DynamicClient {
         patch: &Value,
     ) -> Result<Value, kube::Error> {
         let (collection, _) = self.collection(object).await?;
-        let name = str_at(object, "/metadata/name");
+        let name = &name_in_path(object);
         let params = PatchParams {
             field_manager: Some(FIELD_MANAGER.into()),
             ..PatchParams::default()
@@ -236,7 +244,7 @@ impl DynamicClient {
         status: &Value,
     ) -> Result<Value, kube::Error> {
         let (collection, _) = self.collection(object).await?;
-        let name = str_at(object, "/metadata/name");
+        let name = &name_in_path(object);
         let patch = json!({"status": status});
         let params = PatchParams::default();
         let request = collection.patch_subresource("status", name, &params, &Patch::Merge(&patch));
@@ -254,7 +262,7 @@ impl DynamicClient {
             uid: part("uid"),
             resource_version: part("resourceVersion"),
         });
-        let request = collection.delete(str_at(live, "/metadata/name"), &params);
+        let request = collection.delete(&name_in_path(live), &params);
         self.request(request).await.map(|_| ())
     }
 }
