@@ -11,7 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { chromium } from "playwright-core";
 
 const TIMEOUT_MS = 180_000;
-const HOSTILE = "<img src=x onerror=alert(1)>\"'`$(false)\u001b[31m\u202egnp.exe";
+const HOSTILE = "<img src=x onerror=alert(1)>\"'`$(false)?#\u001b[31m\u202egnp.exe";
 const verdict = process.argv[2];
 assert(verdict, "run this through `cargo test`, which provides a disposable cluster");
 
@@ -114,7 +114,6 @@ async function findWhatChanged() {
   await submit("Search objects", "deploy checkout");
   await audit("objects");
   await follow("checkout");
-  await follow(/helm/);
   await page.getByText("Preview what this command").click();
   await see("1 object can be restored");
   await audit("object");

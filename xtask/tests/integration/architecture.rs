@@ -378,7 +378,9 @@ fn pure_code_uses_no_files_network_or_clock() {
         "restore/src/etcd_fatal_log.rs",
         "restore/src/new_cluster",
         "restore/src/recovery_options/ranking.rs",
-        "text/src", "ui/src/index", "ui/src/verdict.rs",
+        "text/src",
+        "ui/src/index",
+        "ui/src/verdict.rs",
         "upgrade-check/src",
     ];
     let is_forbidden = |path: &Module| {

@@ -24,7 +24,8 @@ fn markdown_files() -> Vec<PathBuf> {
         for entry in std::fs::read_dir(root().join(&dir)).unwrap() {
             let entry = entry.unwrap();
             let name = entry.file_name();
-            if name == "target" || name == "node_modules" || name.to_string_lossy().starts_with('.') {
+            if name == "target" || name == "node_modules" || name.to_string_lossy().starts_with('.')
+            {
                 continue;
             }
             let path = dir.join(name);

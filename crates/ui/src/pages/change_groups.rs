@@ -3,6 +3,7 @@
 use crate::index::entries::IndexedChange;
 use crate::view::change_list::is_by_tool;
 use jiff::Timestamp;
+use queries::browse::ChangeKind;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,12 +21,17 @@ pub(super) struct ChangeGroup<'c> {
     pub(super) changes: Vec<&'c IndexedChange>,
 }
 
+/// An object that is created without a client is empty, as a default ServiceAccount is.
+fn is_routine(change: &IndexedChange) -> bool {
+    change.is_routine || change.client.is_none() && change.kind == ChangeKind::Created
+}
+
 /// Lower is more relevant to something that happened at `at`.
-pub(super) fn relevance(change: &IndexedChange, at: Timestamp) -> impl Ord + use<> {
+fn relevance(change: &IndexedChange, at: Timestamp) -> impl Ord + use<> {
     let is_namespace_deletion =
-        change.object.is_namespace() && change.kind == queries::browse::ChangeKind::Terminating;
+        change.object.is_namespace() && change.kind == ChangeKind::Terminating;
     (
-        change.is_routine,
+        is_routine(change),
         !is_namespace_deletion,
         change.at.duration_since(at).abs(),
         std::cmp::Reverse(change.id),
@@ -49,7 +55,7 @@ pub(super) fn group<'c>(
             changes.sort_by_key(|change| relevance(change, at));
             let origin = match changes.first() {
                 Some(first) if is_by_tool(first) => Origin::Tool,
-                Some(first) if client.is_none() && !first.is_routine => Origin::Unattributed,
+                Some(first) if client.is_none() && !is_routine(first) => Origin::Unattributed,
                 _ => Origin::Controller,
             };
             ChangeGroup {

@@ -27,6 +27,7 @@ const NOISE: [(NoiseClass, &str, &str); 4] = [
     (NoiseClass::Reports, "reports", "Policy reports"),
 ];
 const GROUPS_PER_PAGE: usize = 12;
+const MAX_OPEN_GROUPS: usize = 3;
 const ROWS_PER_GROUP: usize = 4;
 const MAX_NAMESPACES: usize = 12;
 const MAX_NOISE: usize = 2000;
@@ -306,7 +307,12 @@ fn grouped_list(
                     _ => { "Controllers and other clients" }
                 }
             }
-            div.card.groups { @for (group, rows) in section { (group_details(context, group, rows)) } }
+            div.card.groups {
+                @for (position, (group, rows)) in section.iter().enumerate() {
+                    @let is_open = group.origin != Origin::Controller && position < MAX_OPEN_GROUPS;
+                    (group_details(context, group, rows, is_open))
+                }
+            }
         }
         (pager)
     };
@@ -326,6 +332,7 @@ fn group_details(
     context: &PageContext,
     group: &ChangeGroup<'_>,
     rows: &[DetailedChange<'_>],
+    is_open: bool,
 ) -> Markup {
     let kinds = BTreeSet::from_iter(
         group
@@ -339,7 +346,7 @@ fn group_details(
         .with("client", group.client.unwrap_or(NONE))
         .with("ns", or_none(group.namespace));
     html! {
-        details open[group.origin != Origin::Controller] {
+        details open[is_open] {
             summary.row {
                 b { (group.client.unwrap_or(NO_CLIENT)) }
                 @if !group.namespace.is_empty() { span.soft { "in" } span.tag { (group.namespace) } }

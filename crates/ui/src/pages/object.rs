@@ -128,7 +128,13 @@ pub(crate) fn render(context: &PageContext) -> Result<Page> {
             "this object or version is not in the change log".into(),
         ));
     };
-    let b = b.or(versions.first());
+    // A controller's bookkeeping often follows the change that the user is looking for.
+    let b = b
+        .or(versions
+            .iter()
+            .find(|change| change.kind != ChangeKind::Updated || is_by_tool(change))
+            .filter(|change| change.kind != ChangeKind::Created))
+        .or(versions.first());
     let point = match a {
         Some(a) if index.is_current(a.id) => Some(PointInTime::Revision(a.id.revision)),
         Some(a) => Some(PointInTime::Time(a.at)),

@@ -48,7 +48,7 @@ pub(crate) fn sentence(message: &str) -> String {
     if let Some(first) = text.get_mut(..1).filter(|_| !is_name) {
         first.make_ascii_uppercase();
     }
-    if !text.ends_with('.') && !text.contains(": kubectl ") {
+    if !text.ends_with('.') && !text.contains("kubectl") {
         text.push('.');
     }
     text
@@ -116,7 +116,7 @@ pub(crate) fn diff(fields: &[FieldExcerpt]) -> Markup {
         dl.diff {
             @for FieldExcerpt { field, from, to } in fields {
                 @let path = field.trim_start_matches("spec.template.spec.");
-                div {
+                div.long[from.iter().chain(to).any(|value| value.len() > 80)] {
                     dt title=(field) { @if path != field { "…" } b { (path) } }
                     dd { @if let Some(from) = from { del { (from) } } @else { small { "not set" } } }
                     dd { @if let Some(to) = to { ins { (to) } } @else { small { "removed" } } }

@@ -547,6 +547,34 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              etcd:
+                description: The state of etcd at the time of the latest verified backup.
+                nullable: true
+                properties:
+                  fullAt:
+                    description: |-
+                      The time when the database is projected to reach its quota. It is omitted if there is no
+                      forecast.
+                    nullable: true
+                    type: string
+                  memberId:
+                    description: The ID of the member that was backed up, in hexadecimal.
+                    type: string
+                  quotaBytes:
+                    description: |-
+                      The smallest storage quota that any member reported. It is omitted if it is unknown or
+                      unlimited.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  version:
+                    description: The etcd version of that member.
+                    type: string
+                  voters:
+                    description: The number of voting members in the etcd cluster.
+                    format: int64
+                    type: integer
+                type: object
               formerClusters:
                 description: |-
                   The previous clusters for which the node still has backups. A previous cluster is the

@@ -233,11 +233,14 @@ fn windows_plugin_manages_a_cluster() {
     assert_eq!(web()["data"]["color"], "red");
 
     let ui = test_support::web_ui::RunningUi::start(&mut wine.plugin("ui"));
-ui.wait_for("/?wait=1", "only 1 voting member");
-ui.wait_for("/changes?q=web", "<ins>green</ins>");
-ui.wait_for("/object?key=/registry/configmaps/default/web&wait=1", "can be restored");
+    ui.wait_for("/?wait=1", "only 1 voting member");
+    ui.wait_for("/changes?q=web", "<ins>green</ins>");
+    ui.wait_for(
+        "/object?key=/registry/configmaps/default/web&wait=1",
+        "can be restored",
+    );
 
-wine.prints("export node-1", "verified locally");
+    wine.prints("export node-1", "verified locally");
     assert_private(&wine.path(&name));
     wine.fails("export node-1", 1, "already exists");
     wine.ok(&format!(r"verify C:\my~work\{name}"));
