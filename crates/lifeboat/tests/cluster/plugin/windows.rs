@@ -41,6 +41,7 @@ impl Wine {
         // Otherwise, each command would start Wine's services and wait for them to close its pipes.
         wine.set_up("wineserver", &["--persistent=300"]);
         wine.set_up("wine", &["wineboot", "--init"]);
+        wine.set_up("chmod", &["700", "."]);
         let library = "../windows/system32/bcryptprimitives.dll";
         if !wine.path(library).exists() {
             wine.write("prng.c", PROCESS_PRNG);
@@ -147,9 +148,11 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Wine maps access control lists to modes.
+/// Wine maps access control lists to modes, and otherwise applies the umask. It always merges in the
+/// parent's list (`SetSecurityInfo` in `dlls/advapi32/security.c`), so the parent must be private.
 fn assert_private(path: &Path) {
-    assert_eq!(path.metadata().unwrap().mode() & 0o077, 0, "{path:?}");
+    // Wine grants the user's access to the group too.
+    assert_eq!(path.metadata().unwrap().mode() & 0o007, 0, "{path:?}");
     if path.is_dir() {
         entries(path).iter().for_each(|path| assert_private(path));
     }
@@ -226,9 +229,11 @@ fn windows_plugin_manages_a_cluster() {
     });
     wine.prints(&format!("get configmap/web {at} -o yaml"), "color: green");
     wine.prints("history configmap/web", "data.color");
+    let state = wine.profile("AppData/Local/etcd-lifeboat");
+    wine.set_up("mkdir", &["-m", "700", state.to_str().unwrap()]);
     wine.ok(&format!("restore configmap/web {at} --overwrite --yes"));
     assert_eq!(web()["data"]["color"], "green");
-    assert_private(&wine.profile("AppData/Local/etcd-lifeboat/put-back"));
+    assert_private(&state.join("put-back"));
     wine.ok("restore --undo --yes");
     assert_eq!(web()["data"]["color"], "red");
 
@@ -322,11 +327,15 @@ fn windows_plugin_reads_backups_without_a_cluster() {
     std::fs::write(wine.path("corrupt.db"), bytes).unwrap();
     wine.fails("verify corrupt.db", 1, "SHA-256");
 
-    // These are ordinary file names on Linux.
+    // These are ordinary file names on Linux. This version of the metadata has no checksum.
+    let backup = "version-1/2026-12-20_153313";
     let metadata = format!("{backup}/backup.json");
     let original = std::fs::read_to_string(wine.path(&metadata)).unwrap();
     for name in [r"a\\..\\..\\b", "C:b", "NUL"] {
-        wine.write(&metadata, &original.replace("blocks.b3", name));
+        wine.write(
+            &metadata,
+            &original.replace("snapshot_2026-12-20_153313.db", name),
+        );
         wine.fails(
             &format!("verify {backup}"),
             1,
