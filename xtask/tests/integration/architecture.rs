@@ -386,7 +386,7 @@ fn pure_code_uses_no_files_network_or_clock() {
     let is_forbidden = |path: &Module| {
         let path: Vec<_> = path.iter().map(String::as_str).collect();
         // `ReadAt` is implemented for files that others open.
-        if path == ["std", "fs", "File"] {
+        if path == ["std", "fs", "File"] || path.starts_with(&["os", "fs", "FileExt"]) {
             return false;
         }
         matches!(
@@ -394,7 +394,7 @@ fn pure_code_uses_no_files_network_or_clock() {
             ["std", "fs" | "env" | "process", ..]
                 | [.., "File" | "OpenOptions", _]
                 | ["std", "net", "TcpStream" | "TcpListener" | "UdpSocket", ..]
-                | ["tokio" | "rustix", ..]
+                | ["os" | "tokio" | "rustix", ..]
                 | [.., "Timestamp" | "Instant" | "SystemTime", "now"]
         )
     };
