@@ -87,7 +87,7 @@ pub(crate) const PLUGIN_GROUPS: &[CommandGroup] = &[
 pub(crate) fn with_plugin_examples(command: Command) -> Command {
     let text = command.get_after_help().cloned().unwrap_or_default();
     let text = text.to_string();
-    command.after_help(text.replace("  etcd-lifeboat ", "  kubectl lifeboat "))
+    command.after_help(text.replace("  etcd-lifeboat", "  kubectl lifeboat"))
 }
 
 /// Parses the arguments of this process, and exits after `--help` or a usage error.
