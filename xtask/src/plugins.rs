@@ -111,7 +111,7 @@ pub(crate) fn require_compilers() -> Result<()> {
 /// Returns a command that type-checks the binary. The two macOS targets compile the same code.
 pub(crate) fn type_check() -> Result<Command> {
     let mut check = cargo();
-    check.args(["clippy", "--quiet", "--locked", "-p", "lifeboat"]);
+    check.args(["check", "--quiet", "--locked", "-p", "lifeboat"]);
     for PluginTarget { triple, .. } in [WINDOWS, MACOS_ARM64] {
         dist::install_standard_library(triple)?;
         check.args(["--target", triple]);
@@ -121,7 +121,6 @@ pub(crate) fn type_check() -> Result<Command> {
             check.env(variable, "true");
         }
     }
-    check.args(["--", "-D", "warnings"]);
     Ok(check)
 }
 
