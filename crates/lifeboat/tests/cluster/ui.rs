@@ -1,6 +1,8 @@
 //! Tests `kubectl lifeboat ui` against a real API server and etcd.
 
-use crate::support::cluster::{Operator, OperatorCluster, cluster, edit, get, path_with_plugin};
+use crate::support::cluster::{
+    Operator, OperatorCluster, bare_cluster, cluster, get, installed, path_with_plugin,
+};
 use crate::support::node::{told, wait_until};
 use std::path::Path;
 use std::process::Command;
@@ -96,9 +98,10 @@ fn verdict_follows_the_members_and_history_follows_a_healthy_node() {
 
 #[test]
 fn outdated_crd_hides_only_the_field_that_it_lacks() {
-    let Some(cluster) = cluster(1, None) else {
+    let Some(cluster) = bare_cluster(1, None) else {
         return;
     };
+    let cluster = installed(cluster, &["--crds"]);
     let field = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/etcd";
     let patch = serde_json::json!([{"op": "remove", "path": field}]).to_string();
     let _ = cluster.kubectl_ok(&[
@@ -109,8 +112,7 @@ fn outdated_crd_hides_only_the_field_that_it_lacks() {
         "-p",
         &patch,
     ]);
-    let _operator = Operator::start(&cluster, "a", &[]);
-    edit(&cluster, r#"{"schedule":"@every 5s"}"#);
+    let _operator = Operator::start_yearly(&cluster);
     wait_until("a backup and a recovery point", || {
         let status = get(&cluster, &["nodebackup", &cluster.nodes()[0].name])?["status"].clone();
         status
