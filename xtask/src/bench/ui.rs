@@ -96,7 +96,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
             "apiVersion",
             Some(format!("get {pod} -o yaml --at {at}")),
         ),
-        ("deletions", "/deleted".into(), "Restore plan", None),
+        ("deletions", "/deleted".into(), "--at-revision", None),
     ] {
         let mut times = [0.0; RUNS];
         for time in &mut times {

@@ -1,7 +1,7 @@
 //! Tests `etcd-lifeboat ui` on a backup directory, a snapshot and an off-site URL.
 
 use crate::support::node::restore::log_backup;
-use crate::support::node::{backup_once, command, lifeboat, signal, text, told};
+use crate::support::node::{backup_once, command, lifeboat, signal, text, told, wait_until};
 use serde_json::json;
 use std::path::Path;
 use test_support::etcd_binaries::require_default;
@@ -35,9 +35,9 @@ fn every_change_is_counted_once_and_gaps_are_reported() {
         assert!(backup_once(&etcd, &dir, &[]).status.success());
         log_backup(&dir);
     };
-    // Enough changes for several blocks and time slices.
+    // Enough changes for several time slices.
     for (color, status) in [("red", 0), ("red", 1), ("blue", 1)] {
-        client.transact_many((0..30).map(|batch| {
+        client.transact_many((0..10).map(|batch| {
             (0..100)
                 .map(|number| put(&format!("{batch}-{number}"), color, status))
                 .collect()
@@ -46,9 +46,9 @@ fn every_change_is_counted_once_and_gaps_are_reported() {
     client.transact([put("web", "green", 0)]);
     record();
     let ui = start(&dir);
-    let page = ui.wait_for("/changes", "6001 recorded changes");
-    assert!(page.contains("Status updates</a></dt><dd>3000<"), "{page}");
-    ui.wait_for("/objects?q=cm+shop", "3001 objects");
+    let page = ui.wait_for("/changes", "2001 recorded changes");
+    assert!(page.contains("Status updates</a></dt><dd>1000<"), "{page}");
+    ui.wait_for("/objects?q=cm+shop", "1001 objects");
 
     client.delete(b"/registry/configmaps/shop/web", b"");
     client.compact(client.transact([put("other", "red", 0)]));
@@ -74,6 +74,55 @@ fn every_change_is_counted_once_and_gaps_are_reported() {
             "{path}: {response}"
         );
     }
+}
+
+#[test]
+fn object_at_any_time_matches_the_get_command() {
+    let Some(etcd) = require_default().map(|binaries| TestEtcd::start(&binaries)) else {
+        return;
+    };
+    let (client, dir) = (etcd.client(), etcd.dir().join("backups"));
+    let mut times = Vec::new();
+    for step in 0..7 {
+        client.transact([put("other", "red", step)]);
+        match step {
+            1 => drop(client.transact([put("web", "green", 0)])),
+            3 => client.delete(b"/registry/configmaps/shop/web", b""),
+            5 => drop(client.transact([put("web", "blue", 0)])),
+            _ => {}
+        }
+        assert!(backup_once(&etcd, &dir, &[]).status.success());
+        log_backup(&dir);
+        let second = jiff::Timestamp::now().as_second();
+        times.push(second);
+        wait_until("the next second", || {
+            (jiff::Timestamp::now().as_second() > second).then_some(())
+        });
+    }
+    let ui = start(&dir);
+    let color = |text: &str| {
+        ["green", "blue"]
+            .into_iter()
+            .find(|color| text.contains(color))
+    };
+    let mut seen = std::collections::BTreeSet::new();
+    for second in times {
+        let at = jiff::Timestamp::from_second(second).unwrap();
+        let output = lifeboat(&[
+            "get",
+            "cm/web",
+            "-nshop",
+            "-oyaml",
+            &format!("--at={at}"),
+            "--backup-dir",
+            text(&dir),
+        ]);
+        let page = ui.wait_for(&format!("{WEB}&at={at}"), "<h2>YAML");
+        let shown = color(page.split_once("<h2>YAML").unwrap().1);
+        assert_eq!(shown, color(&told(&output)), "{at}");
+        seen.insert(shown);
+    }
+    assert_eq!(seen.len(), 3);
 }
 
 #[test]

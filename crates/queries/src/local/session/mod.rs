@@ -5,6 +5,7 @@ mod open_segments;
 mod read_objects;
 mod scan_changes;
 mod serve;
+mod state_shortcut;
 mod summary;
 
 pub use serve::LocalSession;

@@ -20,6 +20,10 @@ impl OpenSegments {
         }
     }
 
+    pub(super) fn listed(&self) -> &[SegmentName] {
+        &self.listed
+    }
+
     /// Lists the log, and closes merged and expired segments to release their disk space. Returns
     /// whether the log has changed.
     pub(super) fn refresh(&mut self) -> Result<bool> {

@@ -1,13 +1,16 @@
 //! Reads the names of all objects, and single versions of one object.
 
 use super::classify::{noise_class, object_ref};
+use super::open_segments::OpenSegments;
+use super::state_shortcut;
 use crate::browse::{BrowseReply, ChangeDetails, FieldExcerpt, ObjectState};
 use crate::error::{QueryError, Result};
 use crate::local::history_source::LocalHistory;
 use crate::local::object_decoder::ObjectDecoder;
 use crate::query::QueryWarning;
 use crate::result_line::{earlier_state_warning, incomplete_message};
-use change_log::{LogHistory, LogRecordKind};
+use change_log::{LogHistory, LogRecord, LogRecordKind, LoggedKeyState};
+use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
 use kubernetes_objects::diff_fields;
 use kubernetes_objects::object_selection::ObjectSelection;
@@ -87,10 +90,39 @@ impl Version {
 
 pub(super) fn state(
     source: &LocalHistory,
+    segments: &mut OpenSegments,
     decoder: &ObjectDecoder,
     key: &[u8],
     at: Option<Timestamp>,
 ) -> Result<ObjectState> {
+    let known = at.and_then(|at| match state_shortcut::look_up(segments, key, at)? {
+        (_, LoggedKeyState::Exists { revision, stored }) => {
+            let record = LogRecord::parse(Revision::first_of(revision), false, stored.as_ref()?)?;
+            Some(Version::decode(decoder, key, record.value()?, revision))
+        }
+        (_, LoggedKeyState::Deleted { .. } | LoggedKeyState::NotCreated) => {
+            Some(Version::default())
+        }
+        (revision, LoggedKeyState::NotChanged) => {
+            let (newest, written) = query_state(source, decoder, key, None).ok()?;
+            (written? <= revision).then_some(newest)
+        }
+        (_, LoggedKeyState::Unknown) => None,
+    });
+    let version = match known {
+        Some(version) => version,
+        None => query_state(source, decoder, key, at)?.0,
+    };
+    Ok(version.into_state(true))
+}
+
+/// Reads a key as `get` does. Also returns the revision at which it was written.
+fn query_state(
+    source: &LocalHistory,
+    decoder: &ObjectDecoder,
+    key: &[u8],
+    at: Option<Timestamp>,
+) -> Result<(Version, Option<i64>)> {
     if at.is_some() && source.repository().is_none() {
         return Err(QueryError::TimeInSnapshot);
     }
@@ -98,9 +130,10 @@ pub(super) fn state(
         at.map_or(RequestedPoint::Newest, RequestedPoint::Time),
         KeyScope::Key(key),
     )?;
-    let mut version = Version::default();
+    let (mut version, mut written) = (Version::default(), None);
     let uncertainty = state.visit_key(key, &mut |entry| {
         version = Version::decode(decoder, key, entry.value, entry.revision);
+        written = Some(entry.revision);
         ControlFlow::Break(())
     })?;
     let problems = [
@@ -119,7 +152,7 @@ pub(super) fn state(
         .into_iter()
         .flatten()
         .reduce(|all, next| format!("{all}; {next}"));
-    Ok(version.into_state(true))
+    Ok((version, written))
 }
 
 pub(super) fn details(

@@ -183,6 +183,7 @@ impl LocalSession {
             }
             BrowseRequest::State { key, at } => reply(BrowseReply::State(read_objects::state(
                 &self.source,
+                &mut self.segments,
                 &decoder,
                 key.as_bytes(),
                 at,
