@@ -114,6 +114,7 @@ async function findWhatChanged() {
   await submit("Search objects", "deploy checkout");
   await audit("objects");
   await follow("checkout");
+  await see("has changed again since B");
   await page.getByText("Preview what this command").click();
   await see("1 object can be restored");
   await audit("object");
@@ -197,7 +198,7 @@ try {
   await secondBrowserWithoutScript();
   await open("/changes?at=soon", "not a valid time");
   await audit("failed");
-  await open("/changes?at=2020-01-01", "only covers");
+  await open("/changes?at=2020-01-01", "may be missing");
   await audit("empty");
   assert.deepEqual(findings, []);
 } catch (error) {

@@ -86,7 +86,7 @@ pub(crate) fn render(context: &PageContext) -> Result<Page> {
         !matches!(index.sync, Some(queries::browse::SyncResult::Current(_))) && to > until;
     if !is_covered || has_ended || requested.is_some() && window.from < since {
         caveats.push(format!(
-            "the change log only covers {} to {}",
+            "changes before {} or after {} may be missing from the change log",
             context.clock(since),
             context.clock(until)
         ));

@@ -186,6 +186,12 @@ pub(crate) fn render(context: &PageContext) -> Result<Page> {
                 aside.card aria-label="Restore" {
                     header { h2 { "Restore version A" } }
                     @if let Some(restore) = restore {
+                        @if versions.first().is_some_and(|newest| newest.id != b.id) {
+                            div.body {
+                                (notice("This object has changed again since B. Restoring A can \
+                                    undo those changes too, so check the preview."))
+                            }
+                        }
                         @if object.is_namespace() {
                             div.body { (notice("This also reverts every object in the namespace.")) }
                         }

@@ -149,7 +149,7 @@ fn node_problems(node: &NodeHealth, flags: &ShellCommand) -> impl Iterator<Item 
         title: format!("The etcd member on {name} is not confirmed healthy"),
         message,
         fix: Some((
-            "Run this as root on the node for a diagnosis and the next step.",
+            "Run this as root on the node for a diagnosis. Without arguments, it changes nothing.",
             ShellCommand::new("etcd-lifeboat cluster-restore"),
         )),
     });

@@ -104,7 +104,7 @@ pub(super) fn render(
                 h2 { (context.format(window.at, "%A, %B %-d")) }
                 small.key {
                     span { b.bad { "✕" } " deletion" } " " span { b.ok { "|" } " retained backup" }
-                    " " span { "▨ no data" }
+                    " " span { "▨ incomplete" }
                 }
                 div.row.end {
                     (choices("Move the window", [("← Earlier", step(-1), false), ("Later →", step(1), false)]))
