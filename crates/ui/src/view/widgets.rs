@@ -111,6 +111,11 @@ pub(crate) fn hidden_inputs(link: &Link) -> Markup {
     html! { @for (name, value) in link.params() { input type="hidden" name=(name) value=(value); } }
 }
 
+/// Lets an image name or a URL wrap after a slash, instead of in the middle of a version number.
+fn wrappable(value: &str) -> Markup {
+    html! { @for part in value.split_inclusive('/') { (part) @if part.ends_with('/') { wbr; } } }
+}
+
 pub(crate) fn diff(fields: &[FieldExcerpt]) -> Markup {
     html! {
         dl.diff {
@@ -118,8 +123,8 @@ pub(crate) fn diff(fields: &[FieldExcerpt]) -> Markup {
                 @let path = field.trim_start_matches("spec.template.spec.");
                 div.long[from.iter().chain(to).any(|value| value.len() > 80)] {
                     dt title=(field) { @if path != field { "…" } b { (path) } }
-                    dd { @if let Some(from) = from { del { (from) } } @else { small { "not set" } } }
-                    dd { @if let Some(to) = to { ins { (to) } } @else { small { "removed" } } }
+                    dd { @if let Some(from) = from { del { (wrappable(from)) } } @else { small { "not set" } } }
+                    dd { @if let Some(to) = to { ins { (wrappable(to)) } } @else { small { "removed" } } }
                 }
             }
         }
