@@ -189,8 +189,18 @@ impl NodeBackupWriter {
     }
 }
 
+/// Server-side apply turns an object that loses its last field into `null`, and the API server then
+/// rejects the whole status.
+fn remove_empty_objects(value: &mut Value) {
+    if let Value::Object(fields) = value {
+        fields.values_mut().for_each(remove_empty_objects);
+        fields.retain(|_, field| field.as_object().is_none_or(|object| !object.is_empty()));
+    }
+}
+
 /// Returns a patch that applies `value` to a top-level field of the node's `NodeBackup`.
-pub(crate) fn apply_patch(node: &str, field: &str, value: Value) -> Patch<Value> {
+pub(crate) fn apply_patch(node: &str, field: &str, mut value: Value) -> Patch<Value> {
+    remove_empty_objects(&mut value);
     Patch::Apply(json!({
         "apiVersion": NodeBackup::api_version(&()),
         "kind": NodeBackup::kind(&()),
