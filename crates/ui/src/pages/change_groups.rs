@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Origin {
     Tool,
-    /// Deleting an object or a field leaves no trace of the client, but is often a person's doing.
+    /// Deleting an object or a field leaves no trace of the client, but is often done by a user.
     Unattributed,
     Controller,
 }
