@@ -94,7 +94,8 @@ async function causeIncident() {
   shell("kubectl apply -f -", manifests);
   shell("kubectl wait -n shop pvc --all --for=jsonpath={.status.phase}=Bound --timeout=3m");
   const release = manifests.replace("2.41.0", "2.42.0").replace('"40"', '"4"').replace('"2"', "500m");
-  shell("kubectl apply --server-side --force-conflicts --field-manager=helm -f -", release.split("---").pop());
+  // A server-side apply would make a second change, to migrate the last-applied annotation.
+  shell("kubectl apply --field-manager=helm -f -", release.split("---").pop());
   shell("kubectl delete namespace shop");
   // A provisioner would delete this volume.
   shell("kubectl delete pv cache");
