@@ -1,8 +1,6 @@
 //! Tests `kubectl lifeboat ui` against a real API server and etcd.
 
-use crate::support::cluster::{
-    Operator, OperatorCluster, bare_cluster, cluster, get, installed, path_with_plugin,
-};
+use crate::support::cluster::{Operator, OperatorCluster, cluster, get, path_with_plugin};
 use crate::support::node::{told, wait_until};
 use std::path::Path;
 use std::process::Command;
@@ -98,10 +96,11 @@ fn verdict_follows_the_members_and_history_follows_a_healthy_node() {
 
 #[test]
 fn outdated_crd_hides_only_the_field_that_it_lacks() {
-    let Some(cluster) = bare_cluster(1, None) else {
+    let Some((cluster, operator)) = backed_up_cluster(1) else {
         return;
     };
-    let cluster = installed(cluster, &["--crds"]);
+    // The operator would update the CRD again.
+    drop(operator);
     let field = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/etcd";
     let patch = serde_json::json!([{"op": "remove", "path": field}]).to_string();
     let _ = cluster.kubectl_ok(&[
@@ -112,7 +111,13 @@ fn outdated_crd_hides_only_the_field_that_it_lacks() {
         "-p",
         &patch,
     ]);
-    let _operator = Operator::start_yearly(&cluster);
+    let _ = cluster.kubectl_ok(&[
+        "delete",
+        "nodebackups,pods",
+        "--all",
+        "-n",
+        cluster.namespace,
+    ]);
     wait_until("a backup and a recovery point", || {
         let status = get(&cluster, &["nodebackup", &cluster.nodes()[0].name])?["status"].clone();
         status
