@@ -85,13 +85,17 @@ fn clock_jumps_neither_stop_nor_duplicate_backups() {
     let mut agent =
         BackupServerProcess::start_as(on_a_wrong_clock, &server, &repository, dir.path(), &flags);
     for jump in ["+0\n", "+3600\n", "-3600\n"] {
-        std::fs::write(&offset, jump).unwrap();
-        let before = names(&repository, "backup").len();
+        // Replace the file atomically, so that the server never reads an empty offset.
+        let new = offset.with_extension("new");
+        std::fs::write(&new, jump).unwrap();
+        std::fs::rename(&new, &offset).unwrap();
         let start = Instant::now();
+        let before = names(&repository, "backup").len();
         // A scheduler that followed the clock would run an hour's backups at once, or none for an
-        // hour.
-        wait_until("four more backups", || {
-            (names(&repository, "backup").len() >= before + 4).then_some(())
+        // hour. One run may be in progress, a second one due and a third one almost due, so it
+        // takes five to span two full periods.
+        wait_until("five more backups", || {
+            (names(&repository, "backup").len() >= before + 5).then_some(())
         });
         let took = start.elapsed();
         assert!(
