@@ -344,11 +344,13 @@ fn new_cluster_id_is_reported_and_the_old_backup_is_retained() {
     let mut agent = BackupServerProcess::start(&old, &repository, &["--schedule", "@every 1s"]);
     agent.wait_for("removed ");
     agent.terminate();
+    // Only the removals of the next server count.
+    std::fs::remove_file(&agent.log).unwrap();
     let old_lineage = names(&repository, "backup");
     let mut agent = BackupServerProcess::start(&new, &repository, &["--schedule", "@every 1s"]);
     let log = wait_until("three backups of the new cluster and one that goes", || {
         let log = agent.log();
-        (log.matches("removed ").count() > old_lineage.len() + 1).then_some(log)
+        (log.matches("removed ").count() > old_lineage.len()).then_some(log)
     });
     assert!(log.contains("the cluster ID changed"), "{log}");
     agent.terminate();
@@ -373,6 +375,8 @@ fn etcd_reset_does_not_evict_the_last_earlier_backup() {
     let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     agent.wait_for("removed ");
     agent.terminate();
+    // Only the removals of the next server count.
+    std::fs::remove_file(&agent.log).unwrap();
     let before = names(&repository, "backup");
     // The same flags, so the same ids.
     server.stop();
@@ -382,7 +386,7 @@ fn etcd_reset_does_not_evict_the_last_earlier_backup() {
     let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     let log = wait_until("backups of the empty etcd that replace one another", || {
         let log = agent.log();
-        (log.matches("removed ").count() > before.len() + 1).then_some(log)
+        (log.matches("removed ").count() > before.len()).then_some(log)
     });
     assert!(log.contains("revision on this node dropped from"), "{log}");
     assert!(!log.contains("the cluster ID changed"), "{log}");
