@@ -225,12 +225,14 @@ fn two_servers_on_one_repository_do_not_get_into_each_others_way() {
     let repository = dir.path().join("backups");
     let mut agents = [0, 1]
         .map(|_| BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]));
+    // Both servers append to the same log.
+    agents[0].wait_for("another backup server is backing up this node");
     agents[0].wait_for("removed ");
     for agent in &mut agents {
         assert_eq!(agent.terminate(), Some(0));
     }
-    let kept = names(&repository, "backup").len();
-    assert!((3..=4).contains(&kept), "{kept}");
+    // The number of hourly and daily backups depends on the time of day.
+    assert_eq!(of_origin(&repository, "default").len(), 3);
     assert_eq!(names(&repository, "foreign"), [""; 0]);
     assert_all_whole(&repository);
 }
