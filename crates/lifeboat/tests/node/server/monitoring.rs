@@ -50,7 +50,9 @@ fn metrics_report_backups_taken_and_retained() {
         let kept = metrics
             .lines()
             .any(|line| line.contains("backups{origin=\"default\"") && line.ends_with(" 3"));
-        kept.then_some(metrics)
+        // A scan can find a backup before its run is counted.
+        let runs = value(&metrics, "etcd_lifeboat_runs_total{outcome=\"success\"}")?;
+        (kept && runs >= 3.0).then_some(metrics)
     });
     assert!(metrics.contains("etcd_lifeboat_backups{origin=\"on-demand\",cluster_id="));
     assert_eq!(agent.get("/readyz"), (200, "ok\n".into()));
@@ -82,7 +84,6 @@ fn metrics_report_backups_taken_and_retained() {
     ] {
         assert_eq!(value(&metrics, name), Some(expected), "{name}: {metrics}");
     }
-    assert!(value(&metrics, "etcd_lifeboat_runs_total{outcome=\"success\"}").unwrap() >= 3.0);
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap()
@@ -350,12 +351,16 @@ fn a_real_prometheus_reads_a_real_server_and_its_alerts_follow() {
     let target = log.split("metrics on http://").nth(1).unwrap();
     let prometheus = Prometheus::start(dir.path(), target.split('/').next().unwrap());
     let age = wait_until("a backup's age", || {
-        prometheus.query("time()-etcd_lifeboat_last_verified_timestamp_seconds")
+        // The timestamp is 0 until the server has scanned the repository.
+        prometheus.query("time()-(etcd_lifeboat_last_verified_timestamp_seconds!=0)")
     });
     assert!((0.0..60.0).contains(&age), "{age}");
-    assert_eq!(prometheus.query("up"), Some(1.0));
+    // A scrape times out after a second, which hides all series until the next one.
+    wait_until("a successful scrape", || prometheus.query("up==1"));
     let runs = "etcd_lifeboat_runs_total{outcome=\"success\"}";
-    assert!(prometheus.query(runs).unwrap() >= 1.0);
+    wait_until("a successful run", || {
+        prometheus.query(runs).filter(|runs| *runs >= 1.0)
+    });
     let pending = |alert: &str| {
         prometheus.query(&format!(
             "ALERTS{{alertname=\"{alert}\",alertstate=\"pending\"}}"
