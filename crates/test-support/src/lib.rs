@@ -39,7 +39,7 @@ pub mod private_network;
 pub mod real_nodes;
 pub mod registry;
 pub mod requirement;
-mod reserved_port;
+pub mod reserved_port;
 pub mod scratch_dir;
 pub mod store_programs;
 pub mod systemd_machine;

@@ -7,13 +7,13 @@ use tokio::net::TcpSocket;
 ///
 /// A socket is bound to the port but does not listen. A server that sets SO_REUSEADDR, as all Go
 /// servers do, can listen on it. Until then, connections are refused.
-pub(crate) struct ReservedPort {
+pub struct ReservedPort {
     number: u16,
     _socket: TcpSocket,
 }
 
 impl ReservedPort {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_reuseaddr(true).expect("an address for two");
         socket
@@ -26,8 +26,14 @@ impl ReservedPort {
         }
     }
 
-    pub(crate) fn number(&self) -> u16 {
+    pub fn number(&self) -> u16 {
         self.number
+    }
+}
+
+impl Default for ReservedPort {
+    fn default() -> Self {
+        Self::new()
     }
 }
 

@@ -80,10 +80,10 @@ fn backups_failures_restores_and_a_new_etcd_are_in_the_logbook() {
     }
 
     // Back up a different cluster with a newer etcd, then fail against an unreachable one.
-    let server = another_cluster(&new);
+    let mut server = another_cluster(&new);
     assert!(backup_once(&server, &repository, &[]).status.success());
     let endpoint = server.endpoint.clone();
-    drop(server);
+    server.crash();
     let args = ["cluster-backup", "--backup-dir", text(&repository)];
     let failed = lifeboat(&[&args[..], &["--endpoints", &endpoint]].concat());
     assert_eq!(failed.status.code(), Some(1));

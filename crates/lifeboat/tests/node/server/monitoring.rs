@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_default;
 use test_support::etcd_server::TestEtcd;
+use test_support::reserved_port::ReservedPort;
 
 fn deploy(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -273,6 +274,7 @@ fn idle_connections_do_not_exhaust_file_descriptors() {
 struct Prometheus {
     child: Child,
     address: String,
+    _port: ReservedPort,
 }
 
 impl Prometheus {
@@ -286,10 +288,8 @@ scrape_configs: [{{job_name: etcd-lifeboat, static_configs: [{{targets: ['{targe
             rules.display()
         );
         std::fs::write(dir.join("prometheus.yml"), config).unwrap();
-        let port = std::net::TcpListener::bind("127.0.0.1:0")
-            .and_then(|listener| listener.local_addr())
-            .unwrap();
-        let address = port.to_string();
+        let port = ReservedPort::new();
+        let address = format!("127.0.0.1:{}", port.number());
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "prometheus"])
             .arg(format!(
@@ -305,7 +305,11 @@ scrape_configs: [{{job_name: etcd-lifeboat, static_configs: [{{targets: ['{targe
             .stderr(std::fs::File::create(dir.join("prometheus.log")).unwrap())
             .spawn()
             .unwrap();
-        let prometheus = Prometheus { child, address };
+        let prometheus = Prometheus {
+            child,
+            address,
+            _port: port,
+        };
         wait_until("Prometheus", || {
             std::net::TcpStream::connect(&prometheus.address).ok()?;
             (http_get(&prometheus.address, "/-/ready").0 == 200).then_some(())
