@@ -340,7 +340,9 @@ impl TestEtcd {
 
     /// Runs etcdctl and fails the test if that fails.
     pub fn etcdctl_ok(&self, args: &[&str]) -> String {
-        let output = self.etcdctl(args);
+        // Nothing retries this command, so it must outlast a stall. Later flags take precedence.
+        let timeouts = ["--dial-timeout=1m", "--command-timeout=5m"];
+        let output = self.etcdctl(&[&timeouts[..], args].concat());
         assert!(
             output.status.success(),
             "etcdctl {args:?}: {}",
