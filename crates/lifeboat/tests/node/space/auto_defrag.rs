@@ -1,6 +1,6 @@
 //! Tests the backup server's optional automatic defragmentation.
 
-use super::{leader, takes_writes};
+use super::{leader, takes_writes, with_stable_leader};
 use crate::support::full_etcd::{KEYS, QUOTA_MIB, key, quota};
 use crate::support::full_etcd::{MIB, VALUE};
 use crate::support::node::{BackupServerProcess, text, told, wait_until};
@@ -65,7 +65,8 @@ fn servers_defragment_one_member_after_another_and_none_that_leads() {
     let Some(binaries) = require(EtcdMinorVersion(3, 6)) else {
         return;
     };
-    let mut servers = TestEtcd::start_cluster(&binaries, &quota(QUOTA_MIB), 3);
+    let options = with_stable_leader(quota(QUOTA_MIB));
+    let mut servers = TestEtcd::start_cluster(&binaries, &options, 3);
     with_free_pages(&servers);
     let dir = TempDir::new().unwrap();
     let before = leader(&mut servers, dir.path()).endpoint.clone();

@@ -70,11 +70,19 @@ fn documented() -> Vec<String> {
     commands.collect()
 }
 
+/// Keeps a stall of a few seconds from causing an election.
+fn with_stable_leader(mut options: TestEtcdOptions) -> TestEtcdOptions {
+    options.flags.push("--election-timeout=5000".into());
+    options
+}
+
 fn leader<'s>(servers: &'s mut [TestEtcd], dir: &Path) -> &'s mut TestEtcd {
-    let found = found(&servers[0], dir);
-    let members = found["members"].as_array().unwrap();
-    let leader = members.iter().find(|member| member["is_leader"] == true);
-    let endpoint = leader.unwrap()["endpoint"].as_str().unwrap().to_string();
+    let endpoint = wait_until("a leader", || {
+        let found = found(&servers[0], dir);
+        let members = found["members"].as_array().unwrap();
+        let leader = members.iter().find(|member| member["is_leader"] == true)?;
+        Some(leader["endpoint"].as_str().unwrap().to_string())
+    });
     let mut servers = servers.iter_mut();
     servers.find(|server| server.endpoint == endpoint).unwrap()
 }
@@ -221,7 +229,7 @@ fn of_three_members_each_is_defragmented_once_and_never_while_it_leads(
     };
     let options = TestEtcdOptions {
         tls: true,
-        ..quota(QUOTA_MIB)
+        ..with_stable_leader(quota(QUOTA_MIB))
     };
     let mut servers = TestEtcd::start_cluster(&binaries, &options, 3);
     fill_up(&servers[0], KEYS);
