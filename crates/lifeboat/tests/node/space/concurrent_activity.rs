@@ -2,7 +2,7 @@
 
 use super::{FREE, free, full_cluster, interrupted, space, takes_writes};
 use crate::support::full_etcd::{KEYS, QUOTA_MIB, fill_up, key, quota};
-use crate::support::node::{SmallDisk, backup_once, told};
+use crate::support::node::{SmallDisk, backup_once, told, wait_until};
 use etcd_client::{ConnectionConfig, MemberClient, SnapshotStream};
 use rstest::rstest;
 use tempfile::TempDir;
@@ -82,13 +82,20 @@ fn slow_defragmentation_is_awaited_and_not_reported_as_dead(
     std::thread::scope(|scope| {
         // Defragmentation waits for the snapshot, and the member serves no reads in the meantime.
         let other = scope.spawn(|| {
-            servers[1].etcdctl(&["--command-timeout=60s", "defrag"]);
+            servers[1].etcdctl(&["--dial-timeout=60s", "--command-timeout=60s", "defrag"]);
+        });
+        // On a busy machine, the read below can time out before etcd has received the request.
+        wait_until("the defragmentation request", || {
+            let log = std::fs::read_to_string(servers[1].dir().join("log")).unwrap();
+            // etcd 3.4 uses the second wording.
+            (log.contains("starting defragment") || log.contains("starting to defragment"))
+                .then_some(())
         });
         let is_standing = || {
             let read = ["--command-timeout=1s", "get", "x", "--consistency=s"];
             !servers[1].etcdctl(&read).status.success()
         };
-        crate::support::node::wait_until("the defragmentation", || is_standing().then_some(()));
+        wait_until("the defragmentation", || is_standing().then_some(()));
         // Check from another node and from the member's own node.
         for server in &servers[..2] {
             let output = space(server, dir.path(), &[]).output().unwrap();
