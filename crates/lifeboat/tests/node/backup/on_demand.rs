@@ -357,16 +357,22 @@ fn reading_a_snapshot_back_keeps_to_its_limit() {
     };
     let server = TestEtcd::start(&binaries);
     fill(&server, 4);
-    let dir = TempDir::new().unwrap();
-    let flags = ["--output", "json", "--max-bandwidth", "1"];
-    let output = backup_once(&server, dir.path(), &flags);
-    let record: Value = serde_json::from_slice(&output.stdout).unwrap();
-    // Verification is limited to 1 MiB/s. The stream is not limited, and is many times faster.
-    let size_bytes = record["snapshot"]["size_bytes"].as_u64().unwrap();
-    let limited_ms = size_bytes * 1000 * 9 / 10 / (1 << 20);
-    let took_ms = |step: &str| record["took_ms"][step].as_u64().unwrap();
-    assert!(took_ms("verify") >= limited_ms, "{record:#}");
-    assert!(took_ms("stream") < limited_ms, "{record:#}");
+    // A stall can slow down one stream, but a limit would slow down all of them.
+    for attempt in 1.. {
+        let dir = TempDir::new().unwrap();
+        let flags = ["--output", "json", "--max-bandwidth", "1"];
+        let output = backup_once(&server, dir.path(), &flags);
+        let record: Value = serde_json::from_slice(&output.stdout).unwrap();
+        // Verification is limited to 1 MiB/s. The stream is not limited, and is many times faster.
+        let size_bytes = record["snapshot"]["size_bytes"].as_u64().unwrap();
+        let limited_ms = size_bytes * 1000 * 9 / 10 / (1 << 20);
+        let took_ms = |step: &str| record["took_ms"][step].as_u64().unwrap();
+        assert!(took_ms("verify") >= limited_ms, "{record:#}");
+        if took_ms("stream") < limited_ms {
+            break;
+        }
+        assert!(attempt < 3, "{record:#}");
+    }
 }
 
 #[test]
