@@ -484,6 +484,8 @@ fn a_backup_that_is_asked_to_stop_ends_by_itself_and_leaves_nothing() {
     let mut backup = command(&["cluster-backup", "--min-free", "1"])
         .args(["--backup-dir", text(&repository)])
         .args(["--endpoints", &server.endpoint])
+        // Verification then takes a minute, so the run cannot finish before a late signal.
+        .args(["--max-bandwidth", "1"])
         .spawn()
         .unwrap();
     wait_until("a run", || node::partial_bytes(&repository));
