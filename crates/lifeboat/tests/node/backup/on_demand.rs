@@ -80,6 +80,16 @@ fn frozen_member_is_reported_and_nothing_is_published() {
     assert!(output.status.success(), "{}", told(&output));
 }
 
+/// Estimates how much data a run has written. The file's length may include preallocated space.
+fn received_bytes(repository: &Path) -> Option<usize> {
+    let snapshot = repository.read_dir().ok()?.flatten().find_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        let name = name.strip_prefix(".partial-")?;
+        std::fs::read(entry.path().join(format!("snapshot_{name}.db"))).ok()
+    })?;
+    Some(snapshot.chunks(4096).filter(|page| page[0] != 0).count() * 4096)
+}
+
 #[test]
 fn member_failure_mid_stream_is_reported_and_nothing_is_published() {
     let Some(binaries) = require_default() else {
@@ -91,34 +101,33 @@ fn member_failure_mid_stream_is_reported_and_nothing_is_published() {
     ] {
         let server = TestEtcd::start(&binaries);
         fill(&server, 60);
-        let dir = TempDir::new().unwrap();
-        let repository = dir.path().join("backups");
-        let flags = ["cluster-backup", "--min-free", "1", "--output", "json"];
-        let place = [
-            "--endpoints",
-            &server.endpoint,
-            "--backup-dir",
-            text(&repository),
-        ];
-        let backup = command(&[&flags[..], &place].concat())
-            .stdout(std::process::Stdio::piped())
-            .stderr(std::process::Stdio::piped())
-            .spawn()
-            .unwrap();
-        wait_until("the first bytes", || {
-            let entries = std::fs::read_dir(&repository).ok()?;
-            let partial = entries
-                .flatten()
-                .find(|entry| entry.file_name().to_string_lossy().starts_with(".partial-"))?;
-            let snapshot = std::fs::read_dir(partial.path()).ok()?.flatten().next()?;
-            (snapshot.metadata().ok()?.len() > 0).then_some(())
+        let (dir, backup) = wait_until("a member that is frozen in mid-stream", || {
+            let dir = TempDir::new().unwrap();
+            let mut backup = node::backup_command(&server, dir.path(), &["--output", "json"])
+                .stdout(std::process::Stdio::piped())
+                .stderr(std::process::Stdio::piped())
+                .spawn()
+                .unwrap();
+            let written = || received_bytes(dir.path()).unwrap_or(0);
+            wait_until("the first bytes", || {
+                (written() > 0 || backup.try_wait().unwrap().is_some()).then_some(())
+            });
+            server.signal("-STOP");
+            if (1..30 << 20).contains(&written()) {
+                return Some((dir, backup));
+            }
+            // On a busy machine, the member may have sent everything by now.
+            server.signal("-CONT");
+            let output = backup.wait_with_output().unwrap();
+            assert!(output.status.success(), "{}", told(&output));
+            None
         });
         server.signal(signal);
         let output = backup.wait_with_output().unwrap();
         let log = told(&output);
         assert_eq!(output.status.code(), Some(1), "{log}");
         assert!(log.contains(is_told), "expected {is_told:?} in {log:?}");
-        assert!(list(&repository).is_empty());
+        assert!(list(dir.path()).is_empty());
     }
 }
 
