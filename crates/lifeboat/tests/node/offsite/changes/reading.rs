@@ -209,6 +209,7 @@ fn changes_that_were_rolled_back_are_not_mixed_with_their_replacements() {
     let server = site.serve(&etcd, "n1", &FAST, |_| ());
     settle(&server);
     etcd.client().put(b"key", b"abandoned");
+    settle(&server);
     let during = a_quiet_second();
     etcd.client().put(b"key", b"abandoned later");
     settle(&server);
