@@ -475,6 +475,11 @@ impl TestEtcd {
         }
     }
 
+    /// Adds flags that take effect at the next restart.
+    pub fn add_flags(&mut self, flags: Vec<String>) {
+        self.place.flags.extend(flags);
+    }
+
     /// Restarts a stopped server, with any version.
     pub fn restart(&mut self, binaries: &EtcdInstallation) {
         self.binaries = binaries.clone();

@@ -18,13 +18,8 @@ pub(crate) fn quota(mib: usize) -> TestEtcdOptions {
 
 /// Writes until etcd refuses it. With few keys, it is full of old versions.
 pub(crate) fn fill_up(server: &TestEtcd, keys: usize) {
-    fill_from(server, 0, keys);
-}
-
-/// Returns the number of writes.
-pub(crate) fn fill_from(server: &TestEtcd, first: usize, keys: usize) -> usize {
     let client = server.client();
-    let mut number = first;
+    let mut number = 0;
     while client.put_unless_full(&key(number % keys), &vec![number as u8; VALUE]) {
         number += 1;
         // The quota counts only committed data, so a fast machine would otherwise write far more.
@@ -33,16 +28,24 @@ pub(crate) fn fill_from(server: &TestEtcd, first: usize, keys: usize) -> usize {
         }
         assert!(number < 10_000, "it has no quota");
     }
-    number
 }
 
-/// Fills etcd until the live objects alone exceed the quota.
-pub(crate) fn fill_with_objects(server: &TestEtcd) {
-    let written = fill_from(server, 0, usize::MAX);
-    // Defragmenting releases free pages, which makes space for more objects.
-    server.client().defragment();
-    server.etcdctl_ok(&["alarm", "disarm"]);
-    fill_from(server, written, usize::MAX);
+/// Starts an etcd whose live objects alone exceed its quota, and which has raised the alarm.
+pub(crate) fn start_full_of_objects(binaries: &EtcdInstallation) -> TestEtcd {
+    // The quota also counts free pages, whose number depends on when etcd commits. Writing before
+    // the quota applies is the only way to store a known amount of data.
+    let mut server = TestEtcd::start(binaries);
+    let client = server.client();
+    for number in 0..QUOTA_MIB * MIB / VALUE {
+        client.put(&key(number), &vec![number as u8; VALUE]);
+    }
+    client.defragment();
+    drop(client);
+    server.stop();
+    server.add_flags(quota(QUOTA_MIB).flags);
+    server.restart(binaries);
+    assert!(!server.client().put_unless_full(b"/test", b""));
+    server
 }
 
 pub(crate) fn key(number: usize) -> Vec<u8> {

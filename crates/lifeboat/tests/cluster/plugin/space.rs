@@ -96,20 +96,21 @@ fn fill_with_old_versions(cluster: &OperatorCluster) {
     assert!((0..1000).any(|number| !change(number)), "it has no quota");
 }
 
-/// Creates reports until live data alone exceeds the quota.
+/// Creates reports until etcd is full even after defragmentation.
 fn fill_with_reports(cluster: &OperatorCluster) {
-    let fill_from = |first: usize| {
-        let mut numbers = first..1000;
-        let refused = numbers.find(|number| !create(cluster, *number));
-        refused.expect("it has a quota")
-    };
-    let number = fill_from(0);
-    // Defragmenting releases the free pages, which makes space for more reports.
-    let member = cluster.member("node-1");
-    member.client().defragment();
-    let _ = member.etcdctl_ok(&["alarm", "disarm"]);
-    // etcd keeps the write that raises the alarm.
-    fill_from(number + 1);
+    let (member, mut first) = (cluster.member("node-1"), 0);
+    loop {
+        let refused = (first..1000).find(|number| !create(cluster, *number));
+        let refused = refused.expect("it has a quota");
+        if refused == first {
+            return;
+        }
+        // The quota also counts free pages, whose number depends on when etcd commits.
+        member.client().defragment();
+        let _ = member.etcdctl_ok(&["alarm", "disarm"]);
+        // etcd may keep the write that raises the alarm.
+        first = refused + 1;
+    }
 }
 
 /// Creates a report with a finalizer.

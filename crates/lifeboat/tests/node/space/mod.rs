@@ -6,7 +6,7 @@ mod platforms;
 mod quota_warnings;
 
 use crate::support::full_etcd::{
-    KEYS, MIB, QUOTA_MIB, fill_up, fill_with_objects, key, quota, with_one_smaller_quota,
+    KEYS, MIB, QUOTA_MIB, fill_up, key, quota, start_full_of_objects, with_one_smaller_quota,
 };
 use crate::support::node::{
     BackupServerProcess, SmallDisk, backup_once, command, names, text, told, wait_until,
@@ -250,9 +250,8 @@ fn oversized_live_data_is_reported_without_defragmenting() {
     let Some(binaries) = require_default() else {
         return;
     };
-    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = start_full_of_objects(&binaries);
     let dir = TempDir::new().unwrap();
-    fill_with_objects(&server);
     let output = free(&server, dir.path());
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
@@ -451,8 +450,7 @@ fn what_was_deleted_since_the_only_backup_that_fits_frees_its_space() {
     let Some(disk) = SmallDisk::mount(dir.path(), 40) else {
         return;
     };
-    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
-    fill_with_objects(&server);
+    let server = start_full_of_objects(&binaries);
     let output = backup_once(&server, &disk.0.join("backups"), &[]);
     assert!(output.status.success(), "{}", told(&output));
     server.client().delete(&key(1), &key(9));
