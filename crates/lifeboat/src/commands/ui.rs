@@ -169,11 +169,17 @@ fn serve(runtime: Runtime, args: &Args, target: UiTarget) -> anyhow::Result<u8> 
             output::print(&format!("{url}\n"));
         },
     };
+    let is_download = args
+        .from
+        .iter()
+        .any(|from| from.to_string_lossy().contains("://"));
     let result = runtime.block_on(async {
         let stop = stop_on_signals()?;
         tokio::select! {
             result = ui::serve(target, options) => result.context("cannot listen; try another --port"),
             () = stop.wait() => Ok(()),
+            // Closing the terminal must not leave a decrypted backup behind.
+            Ok(()) = os::process::hangup(), if is_download => Ok(()),
         }
     });
     // Dropping the runtime would wait for pages that are still querying a node.

@@ -152,15 +152,18 @@ fn snapshots_and_offsite_backups_open_without_a_cluster() {
         text(&public),
     ]);
     assert!(output.status.success(), "{}", told(&output));
-    let mut ui =
-        RunningUi::start(command(&["ui", &url, "--offsite-key", text(&key)]).env("TMPDIR", &temp));
-    ui.wait_for(WEB, "green");
-    assert_eq!(temp.read_dir().unwrap().count(), 1);
-    signal("-INT", &ui.child.id().to_string());
-    ui.child.wait().unwrap();
-    assert_eq!(
-        temp.read_dir().unwrap().count(),
-        0,
-        "the decrypted download was left behind"
-    );
+    for stop in ["-INT", "-HUP"] {
+        let mut ui = RunningUi::start(
+            command(&["ui", &url, "--offsite-key", text(&key)]).env("TMPDIR", &temp),
+        );
+        ui.wait_for(WEB, "green");
+        assert_eq!(temp.read_dir().unwrap().count(), 1);
+        signal(stop, &ui.child.id().to_string());
+        ui.child.wait().unwrap();
+        assert_eq!(
+            temp.read_dir().unwrap().count(),
+            0,
+            "the decrypted download was left behind"
+        );
+    }
 }

@@ -42,6 +42,12 @@ pub fn on_stop_signals(handler: impl Fn() + Clone + Send + 'static) -> io::Resul
     Ok(())
 }
 
+/// Waits until the terminal is closed. Once polled, this overrides `nohup`.
+pub async fn hangup() -> io::Result<()> {
+    signal(SignalKind::hangup())?.recv().await;
+    Ok(())
+}
+
 /// Prepares a stream for ANSI colors. Returns false if it is a console that cannot show them.
 pub fn enable_colors(_stream: &impl AsFd) -> bool {
     true

@@ -40,6 +40,11 @@ pub fn on_stop_signals(handler: impl Fn() + Clone + Send + 'static) -> io::Resul
     Ok(())
 }
 
+pub async fn hangup() -> io::Result<()> {
+    ctrl_close()?.recv().await;
+    Ok(())
+}
+
 pub fn enable_colors(stream: &impl AsHandle) -> bool {
     /// `wincon.h`
     const ENABLE_VIRTUAL_TERMINAL_PROCESSING: u32 = 4;
