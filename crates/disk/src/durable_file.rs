@@ -10,7 +10,7 @@ use crate::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use os::fs::FileExt;
 use os::storage;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -58,10 +58,7 @@ fn fault_point() -> io::Result<()> {
 /// Creates a new file that only its owner can access, because a backup contains the cluster's keys.
 pub fn create(path: &Path) -> io::Result<File> {
     fault_point()?;
-    os::fs::open_private(
-        OpenOptions::new().read(true).write(true).create_new(true),
-        path,
-    )
+    os::fs::create_private(path)
 }
 
 /// Copies an executable atomically.
@@ -94,6 +91,10 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 /// Durably creates a directory and its missing ancestors, accessible only to the owner. On error,
 /// some of them may exist.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
+    // Windows reports "access denied" instead of "already exists" for the root of a drive.
+    if path.is_dir() {
+        return Ok(());
+    }
     if let Some(parent) = missing_parent(path) {
         create_dir_all(parent)?;
     }

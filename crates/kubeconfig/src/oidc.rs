@@ -215,7 +215,7 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     file.write_all(text.as_bytes())?;
     file.set_len(text.len() as u64)?;
-    file.sync_all()
+    os::fs::sync(&file)
 }
 
 /// The lock file that kubectl creates while it changes a kubeconfig (`tools/clientcmd/config.go`).

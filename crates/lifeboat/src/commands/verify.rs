@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use etcd_client::ConnectionConfig;
 use repository::directory::DEFAULT_ROOT;
 use repository::verify::snapshot::{VerifyLevel, VerifyOptions, verify, verify_against_member};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Verify that a snapshot is complete and restorable, and show its details
 ///
@@ -97,9 +97,13 @@ impl Args {
         let Some(name) = name.filter(|_| self.path.symlink_metadata().is_err()) else {
             return Ok(None);
         };
-        let source = self
-            .source
-            .resolve(name, &self.backup_path, Path::new("."))?;
+        // A node's /tmp is often in memory, and a laptop's folders are often synced to a cloud.
+        let dir = if os::SUPPORTS_NODES {
+            ".".into()
+        } else {
+            std::env::temp_dir()
+        };
+        let source = self.source.resolve(name, &self.backup_path, &dir)?;
         source.explain_latest();
         Ok(Some(source))
     }

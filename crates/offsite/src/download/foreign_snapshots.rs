@@ -46,7 +46,12 @@ pub fn fetch(
     let Some(bytes) = size else {
         return Ok(None);
     };
-    let path = dir.join(name);
+    // Object names often contain a time with colons, which Windows does not allow in a file name.
+    let path = dir.join(if os::path::escapes_dir(name) {
+        "snapshot"
+    } else {
+        name
+    });
     let write_error = |source| ForeignSnapshotError::Write {
         path: path.clone(),
         source,

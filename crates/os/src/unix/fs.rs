@@ -34,6 +34,14 @@ pub fn nonblocking_no_follow() -> OpenOptions {
     with_flags(OFlags::NONBLOCK | OFlags::NOFOLLOW)
 }
 
+/// Creates a new file that no other user can open at any time, even in a shared directory.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    open_private(
+        File::options().read(true).write(true).create_new(true),
+        path,
+    )
+}
+
 /// Opens a file that only its owner can access if `options` creates it.
 pub fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     options.mode(PRIVATE_FILE_MODE).open(path)

@@ -82,6 +82,20 @@ pub fn nonblocking_no_follow() -> OpenOptions {
     options
 }
 
+/// A handle keeps its access when permissions change, so the file is not shared until it is private.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    let exclusive = File::options()
+        .write(true)
+        .create_new(true)
+        .share_mode(0)
+        .open(path)?;
+    // Sharing modes do not apply to a handle that only changes permissions.
+    let restricted = make_private(path, "");
+    drop(exclusive);
+    restricted.inspect_err(|_| drop(std::fs::remove_file(path)))?;
+    File::options().read(true).write(true).open(path)
+}
+
 pub fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let file = options.open(path)?;
     make_private(path, "")?;
@@ -90,7 +104,8 @@ pub fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> 
 
 pub fn create_private_dir(builder: &mut DirBuilder, path: &Path) -> io::Result<()> {
     builder.create(path)?;
-    make_private(path, INHERITED_BY_CONTENTS)
+    // A second attempt must not mistake the empty directory for a private one.
+    make_private(path, INHERITED_BY_CONTENTS).inspect_err(|_| drop(std::fs::remove_dir(path)))
 }
 
 pub fn create_private_dir_in(name: &mut tempfile::Builder, parent: &Path) -> io::Result<PathBuf> {
@@ -105,7 +120,7 @@ const INHERITED_BY_CONTENTS: &str = "OICI";
 /// Replaces the inherited permissions with full access for the current user.
 ///
 /// The standard library cannot create a file with an access control list, so the file briefly has
-/// its directory's. Backups are not exposed, because they are written into a private directory.
+/// its directory's.
 fn make_private(path: &Path, inheritance: &str) -> io::Result<()> {
     let restrict = || {
         let user = current_process_sid()?;
@@ -121,7 +136,8 @@ fn make_private(path: &Path, inheritance: &str) -> io::Result<()> {
         SetSecurityInfo(&mut file, kind, parts, None, None, Some(list), None)
     };
     restrict().map_err(|error| {
-        let message = format!("cannot restrict access to the current user: {error}");
+        let message =
+            format!("cannot restrict access to the current user: {error}; use a local NTFS drive");
         io::Error::new(error.kind(), message)
     })
 }

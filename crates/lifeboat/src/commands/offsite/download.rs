@@ -65,7 +65,7 @@ fn hold_downloaded_backup(to: &Path, path: &Path) {
         .zip(Repository::open(to).ok())
         .and_then(|(name, repository)| {
             let others = repository.entries().ok()?.len();
-            (others > 1 && repository.hold(name).is_ok()).then_some(name)
+            (os::SUPPORTS_NODES && others > 1 && repository.hold(name).is_ok()).then_some(name)
         });
     if let Some(name) = held {
         output::note(&format!(
