@@ -39,8 +39,12 @@ fn is_visible(char: char) -> bool {
     char == ' ' || char.is_ascii_graphic() || char.is_alphanumeric()
 }
 
-/// Backslashes are written outside the quotes too, because fish interprets them inside.
 fn single_quoted(value: &str) -> String {
+    if std::path::is_separator('\\') {
+        // Paths work in both Git Bash and PowerShell, and neither sees any text outside of quotes.
+        return format!("'{}'", value.replace('\'', r#"'"'"'"#));
+    }
+    // Backslashes are written outside the quotes too, because fish interprets them inside.
     let mut word = String::from('\'');
     for char in value.chars() {
         if matches!(char, '\'' | '\\') {
