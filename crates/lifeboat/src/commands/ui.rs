@@ -123,8 +123,7 @@ pub(crate) fn run(args: Args, program: &'static str) -> anyhow::Result<u8> {
             runtime()?,
             &args,
             UiTarget {
-                // The plugin has no --backup-dir.
-                program: "etcd-lifeboat",
+                program,
                 name,
                 flags,
                 backend,

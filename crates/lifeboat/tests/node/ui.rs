@@ -3,6 +3,7 @@
 use crate::support::node::restore::log_backup;
 use crate::support::node::{backup_once, command, lifeboat, signal, text, told, wait_until};
 use serde_json::json;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use test_support::etcd_binaries::require_default;
 use test_support::etcd_client::TxnOperation;
@@ -49,6 +50,19 @@ fn every_change_is_counted_once_and_gaps_are_reported() {
     let page = ui.wait_for("/changes", "2001 recorded changes");
     assert!(page.contains("Status updates</a></dt><dd>1000<"), "{page}");
     ui.wait_for("/objects?q=cm+shop", "1001 objects");
+
+    // A laptop has only the plugin, so it must be able to run the commands that the UI suggests.
+    let plugin = || {
+        let mut plugin = std::process::Command::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
+        plugin.arg0("kubectl-lifeboat");
+        plugin
+    };
+    RunningUi::start(plugin().args(["ui", text(&dir)])).wait_for(WEB, "kubectl lifeboat get");
+    for (verb, flag) in [("get", "-oyaml"), ("history", "-p")] {
+        let args = [verb, flag, "cm/0-0", "-nshop", "--backup-dir", text(&dir)];
+        let shown = told(&plugin().args(args).output().unwrap());
+        assert!(shown.contains("blue"), "{shown}");
+    }
 
     client.delete(b"/registry/configmaps/shop/web", b"");
     client.compact(client.transact([put("other", "red", 0)]));

@@ -88,7 +88,7 @@ fn get_raw(args: &Args, changes: Changes) -> anyhow::Result<u8> {
         .as_deref()
         .map(|from| (from, &input.source, changes));
     let point = parse_point_in_time(&args.point)?;
-    let (state, _download) = open_key_state(keys, point, &input.backup_path, from)?;
+    let (state, _download) = open_key_state(keys, point, input.backup_dir(), from)?;
     let (mut array, mut count) = (output::JsonArray::default(), 0u64);
     let uncertain = state.each(keys, &mut |entry| {
         count += 1;

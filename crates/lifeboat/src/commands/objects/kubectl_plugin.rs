@@ -26,8 +26,9 @@ pub(crate) struct NodeSelectionArgs {
 /// Queries the backup servers on the control-plane nodes. Requires permission to exec into pods
 /// (get and create on pods/exec) and to list pods and DaemonSets in the backup servers' namespace.
 ///
-/// With --from, reads a backup or snapshot instead. That needs no cluster and ignores the
-/// kubeconfig, including its default namespace.
+/// With --from, reads a backup or snapshot instead, and with --backup-dir, a copy of a
+/// node's backup directory. Both work without a cluster and ignore the kubeconfig, including its
+/// default namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -36,7 +37,7 @@ Examples:
   kubectl lifeboat get deployments -A --at \"2026-12-20 22:00\"
 
 Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
-#[command(mut_args(require_from))]
+#[command(mut_args(require_local_source), group = clap::ArgGroup::new("local").multiple(true))]
 pub(crate) struct GetArgs {
     #[command(flatten)]
     query: get::Args,
@@ -49,15 +50,16 @@ pub(crate) struct GetArgs {
 /// Queries the backup servers on the control-plane nodes, which keep a log of all changes for the
 /// last few days. Status-only changes are omitted unless you pass --status.
 ///
-/// With --from, reads continuous off-site backups instead. That needs no cluster and ignores the
-/// kubeconfig, including its default namespace.
+/// With --from, reads continuous off-site backups instead, and with --backup-dir, a copy of a
+/// node's backup directory. Both work without a cluster and ignore the kubeconfig, including its
+/// default namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   kubectl lifeboat history deployment/web -n shop
   kubectl lifeboat history deployment/web -n shop --since 2d -p
   kubectl lifeboat history all -n shop --since 1h")]
-#[command(mut_args(require_from))]
+#[command(mut_args(require_local_source), group = clap::ArgGroup::new("local").multiple(true))]
 pub(crate) struct LogInClusterArgs {
     #[command(flatten)]
     query: object_history::Args,
@@ -129,11 +131,16 @@ pub(crate) struct UpgradeCheckArgs {
 }
 
 /// Restricts the flags that have no effect on a query to the backup servers.
-fn require_from(flag: clap::Arg) -> clap::Arg {
+fn require_local_source(flag: clap::Arg) -> clap::Arg {
     match flag.get_long().unwrap_or_default() {
-        "from" | "newest" => flag.conflicts_with("node"),
-        "backup-dir" | "encryption-config" | "etcd-prefix" | "offsite-key" | "raw" => {
-            flag.requires("from").conflicts_with("node")
+        "from" => flag.group("local").conflicts_with("node"),
+        "backup-dir" => flag
+            .group("local")
+            .default_value(None)
+            .conflicts_with("node"),
+        "newest" => flag.conflicts_with("node"),
+        "encryption-config" | "etcd-prefix" | "offsite-key" | "raw" => {
+            flag.requires("local").conflicts_with("node")
         }
         _ => flag,
     }
@@ -158,7 +165,7 @@ impl NodeSelectionArgs {
 
 pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
     let GetArgs { query: args, nodes } = args;
-    if args.source.from.is_some() {
+    if args.source.is_local() {
         os::process::raise_open_files_limit();
         return get::run(args);
     }
@@ -173,7 +180,7 @@ pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
 
 pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
     let LogInClusterArgs { query: args, nodes } = args;
-    if args.source.from.is_some() {
+    if args.source.is_local() {
         os::process::raise_open_files_limit();
         return object_history::run(args);
     }

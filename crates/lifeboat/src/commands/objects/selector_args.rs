@@ -11,7 +11,7 @@ use queries::{BEFORE_DELETION, ObjectSelector, PointInTime};
 use repository::directory::{DEFAULT_ROOT, Repository};
 use restore::RecoveryTarget;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
@@ -114,7 +114,7 @@ pub(crate) struct HistorySourceArgs {
     pub(crate) from: Option<OsString>,
     /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
-    pub(crate) backup_path: PathBuf,
+    backup_path: Option<PathBuf>,
     /// Path to the API server's encryption configuration file. Needed only if the encryption keys
     /// are not included in the backups
     #[arg(long, value_name = "FILE")]
@@ -126,6 +126,16 @@ pub(crate) struct HistorySourceArgs {
 }
 
 impl HistorySourceArgs {
+    /// Returns whether a source is given. The plugin has no default backup directory.
+    #[cfg(feature = "kubernetes")]
+    pub(super) fn is_local(&self) -> bool {
+        self.from.is_some() || self.backup_path.is_some()
+    }
+
+    pub(super) fn backup_dir(&self) -> &Path {
+        self.backup_path.as_deref().unwrap_or(DEFAULT_ROOT.as_ref())
+    }
+
     /// Opens the history. A downloaded backup is removed when the returned `ResolvedSource` is dropped.
     pub(super) fn open(
         &self,
@@ -135,14 +145,13 @@ impl HistorySourceArgs {
             encryption_config: self.encryption_config.clone(),
             ..self.prefix.options()
         };
+        let root = self.backup_dir();
         let Some(from) = &self.from else {
-            let repository = Repository::open_as_owner(&self.backup_path)?;
+            let repository = Repository::open_as_owner(root)?;
             let history = LocalHistory::from_directory(repository, options, warning_printer());
             return Ok((history, None));
         };
-        let (source, dir) = self
-            .source
-            .resolve_history(from, &self.backup_path, changes)?;
+        let (source, dir) = self.source.resolve_history(from, root, changes)?;
         source.explain_latest();
         let (path, warn) = (source.selected.path.clone(), warning_printer());
         let history = match dir {

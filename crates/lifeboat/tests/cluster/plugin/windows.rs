@@ -254,6 +254,16 @@ fn windows_plugin_manages_a_cluster() {
         "color: blue",
     );
 
+    let ui = test_support::web_ui::RunningUi::start(&mut wine.plugin(r"ui C:\my~work"));
+    ui.wait_for(
+        "/object?key=/registry/configmaps/default/web",
+        r"'C:\my work'",
+    );
+    wine.prints(
+        r"get configmap/web --backup-dir C:\my~work -o yaml",
+        "color: blue",
+    );
+
     wine.write("backup.pub", &wine.ok("offsite keygen backup.key"));
     assert_private(&wine.path("backup.key"));
     std::fs::create_dir(wine.path("store")).unwrap();

@@ -50,7 +50,7 @@ fn flags_and_commands_that_do_not_apply_are_rejected() {
         "get --raw key --node a",
         "get pods --newest",
         "history pods --offsite-key x",
-        "history pods --backup-dir x",
+        "history pods --backup-dir x --node a",
         "offsite prune file:///missing",
     ] {
         assert_eq!(plugin(&dir, line).status.code(), Some(2), "{line}");
