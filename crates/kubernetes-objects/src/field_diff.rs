@@ -27,6 +27,11 @@ pub struct FieldChange {
 }
 
 impl FieldChange {
+    /// Returns whether this is the annotation in which `kubectl apply` repeats the whole object.
+    pub fn is_last_applied(&self) -> bool {
+        self.field == "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]"
+    }
+
     pub fn is_status(&self) -> bool {
         self.field.split(['.', '[']).next() == Some("status")
     }

@@ -16,6 +16,16 @@ pub fn format_local(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
 }
 
+/// Formats a duration in units that suit its length, rounding down.
+pub fn format_duration(seconds: i64) -> String {
+    match seconds {
+        ..120 => format!("{} s", seconds.max(0)),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
 /// Encodes bytes as lowercase hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {

@@ -77,16 +77,6 @@ pub(crate) fn truncate(text: &str, max_chars: usize) -> String {
     }
 }
 
-#[cfg(any(feature = "kubernetes", feature = "offsite"))]
-pub(crate) fn format_duration(seconds: i64) -> String {
-    match seconds {
-        ..120 => format!("{} s", seconds.max(0)),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} d", seconds / 86_400),
-    }
-}
-
 /// Formats an optional table cell.
 pub(crate) fn or_dash(text: Option<impl AsRef<str>>) -> String {
     text.map_or_else(|| "-".into(), |text| one_line(text.as_ref()))

@@ -3,7 +3,7 @@
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::kubectl_connection::ClusterArgs;
-use crate::cli::output::{self, Format, format_duration, or_dash};
+use crate::cli::output::{self, Format, or_dash};
 use crate::cli::process_setup::runtime;
 use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use kube::Client;
 use serde::Serialize;
 use std::time::Duration;
+use text::display::format_duration;
 
 /// Keeps an unresponsive API server from blocking the command for minutes.
 const API_TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,9 +3,6 @@
 use crate::plan::{ObjectId, UnrevertedField};
 use kubernetes_objects::FieldChange;
 
-/// This annotation duplicates the other fields.
-const LAST_APPLIED: &str = "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]";
-
 pub struct ObjectFieldChanges {
     pub id: ObjectId,
     pub fields: Vec<FieldChange>,
@@ -32,7 +29,7 @@ impl ObjectFieldChanges {
 
     /// Returns the changed fields, omitting the last-applied annotation unless it is the only one.
     pub fn shown_fields(&self) -> Vec<&FieldChange> {
-        let is_other = |change: &&FieldChange| change.field != LAST_APPLIED;
+        let is_other = |change: &&FieldChange| !change.is_last_applied();
         let others: Vec<_> = self.fields.iter().filter(is_other).collect();
         if others.is_empty() {
             self.fields.iter().collect()

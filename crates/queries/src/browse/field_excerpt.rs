@@ -5,8 +5,6 @@ use kubernetes_objects::secrets::hide_values;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// This annotation repeats the other fields.
-const LAST_APPLIED: &str = "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]";
 const CONTEXT_CHARS: usize = 60;
 
 /// The old and new value of a field, shortened to the part that differs.
@@ -25,7 +23,7 @@ impl FieldExcerpt {
         hides_values: bool,
         max_chars: usize,
     ) -> Vec<Self> {
-        let matters = |change: &FieldChange| !change.is_status() && change.field != LAST_APPLIED;
+        let matters = |change: &FieldChange| !change.is_status() && !change.is_last_applied();
         if changes.iter().any(matters) {
             changes.retain(matters);
         }

@@ -7,7 +7,7 @@ use crate::index::entries::{IndexedChange, IndexedObject, SearchTerms};
 use crate::index::history::HistoryIndex;
 use crate::source::node::Node;
 use crate::view::change_list::{self, DetailedChange, NO_CLIENT, is_by_tool, verb};
-use crate::view::context::{PageContext, duration, shift};
+use crate::view::context::{PageContext, shift};
 use crate::view::layout::{Page, caveats, history_footer, notices};
 use crate::view::link::Link;
 use crate::view::markdown::{code, copy_button};
@@ -15,6 +15,7 @@ use crate::view::widgets::{PAGE_SIZE, choices, command, empty, hidden_inputs, pa
 use maud::{Markup, html};
 use queries::browse::{BrowseReply, BrowseRequest, LogSpan, NoiseClass, NoiseFilter};
 use std::collections::{BTreeMap, BTreeSet};
+use text::display::format_duration;
 use text::escape::counted;
 use text::shell::ShellCommand;
 
@@ -172,7 +173,10 @@ pub(crate) fn render(context: &PageContext) -> Result<Page> {
                 clock.strip_suffix(":00").unwrap_or(&clock)
             )
         }
-        None => format!("What changed in the last {}?", duration(minutes * 60)),
+        None => format!(
+            "What changed in the last {}?",
+            format_duration(minutes * 60)
+        ),
     };
     let body = html! {
         header.row.question {

@@ -1,7 +1,7 @@
 //! Renders the key figures of the overview: RPO, the last drill and the quota.
 
 use crate::source::health::ClusterHealth;
-use crate::view::context::{PageContext, duration};
+use crate::view::context::PageContext;
 use crate::view::widgets::{Tone, sentence};
 use cluster_api::etcd_status::EtcdStatus;
 use jiff::Timestamp;
@@ -9,6 +9,7 @@ use maud::{Markup, Render, html};
 use policy::quota::{days_until, is_nearly_full};
 use queries::browse::NodeSummary;
 use repository::logbook::drill_event::DrillOutcome;
+use text::display::format_duration;
 use text::escape::{counted, size};
 
 const MAX_DRILLS: usize = 14;
@@ -118,10 +119,10 @@ pub(super) fn recovery_point(
     Tile {
         chart: meter(
             age as f64 / worst.max(1) as f64,
-            &format!("last {}", duration(age)),
-            &format!("worst {}", duration(worst)),
+            &format!("last {}", format_duration(age)),
+            &format!("worst {}", format_duration(worst)),
         ),
-        ..Tile::new(heading, duration(worst), note)
+        ..Tile::new(heading, format_duration(worst), note)
     }
 }
 

@@ -2,10 +2,11 @@
 
 use crate::index::entries::IndexedChange;
 use crate::index::history::HistoryIndex;
-use crate::view::context::{PageContext, duration, shift};
+use crate::view::context::{PageContext, shift};
 use crate::view::widgets::choices;
 use jiff::Timestamp;
 use maud::{Markup, html};
+use text::display::format_duration;
 
 const BARS: i64 = 120;
 const RANGES: [(&str, i64); 4] = [
@@ -97,7 +98,7 @@ pub(super) fn render(
             shift(window.from, length_s / 2 + direction * length_s),
         )
     };
-    let scale = format!("Peak: {peak} per {}", duration(bar_s));
+    let scale = format!("Peak: {peak} per {}", format_duration(bar_s));
     html! {
         section.card {
             header.row {

@@ -9,6 +9,7 @@ use crate::source::target::UiBackend;
 use jiff::{Timestamp, Zoned};
 use policy::time_parser::parse_time;
 use queries::browse::RecordedChange;
+use text::display::format_duration;
 
 use std::sync::Arc;
 use text::shell::ShellCommand;
@@ -114,7 +115,7 @@ impl PageContext {
     pub(crate) fn ago(&self, time: Timestamp) -> String {
         format!(
             "{} ago",
-            duration(self.now.timestamp().duration_since(time).as_secs())
+            format_duration(self.now.timestamp().duration_since(time).as_secs())
         )
     }
 }
@@ -122,13 +123,4 @@ impl PageContext {
 /// Adds seconds to a time, and truncates it to the second.
 pub(crate) fn shift(time: Timestamp, seconds: i64) -> Timestamp {
     Timestamp::from_second(time.as_second().saturating_add(seconds)).unwrap_or(time)
-}
-
-pub(crate) fn duration(seconds: i64) -> String {
-    match seconds {
-        ..120 => format!("{} s", seconds.max(0)),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }

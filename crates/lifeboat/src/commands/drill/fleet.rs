@@ -2,7 +2,7 @@
 
 use crate::cli::exit_code;
 use crate::cli::flags::parse_duration;
-use crate::cli::output::{self, Format, format_duration, one_line, or_dash};
+use crate::cli::output::{self, Format, one_line, or_dash};
 use crate::cli::progress_bar::TerminalProgress;
 use anyhow::anyhow;
 use drill::fleet::{ClusterResult, FleetDrill, destinations};
@@ -11,6 +11,7 @@ use serde_json::json;
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use text::display::format_duration;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Fleet")]
