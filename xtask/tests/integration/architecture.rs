@@ -339,6 +339,38 @@ fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
     }
 }
 
+/// CI relies on this to check only a part of the workspace for some targets.
+#[test]
+fn only_the_os_crate_depends_on_the_operating_system_or_architecture() {
+    let mut files = Vec::new();
+    for src in sources() {
+        if src.starts_with(root().join("crates"))
+            && !src.ends_with("os/src")
+            && !src.ends_with("test-support/src")
+        {
+            files_below(&src, &mut files);
+        }
+    }
+    assert!(!files.is_empty());
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap();
+        for condition in [
+            "target_os",
+            "target_arch",
+            "cfg(unix",
+            "cfg(windows",
+            "cfg!(unix",
+            "cfg!(windows",
+        ] {
+            assert!(
+                !text.contains(condition),
+                "{}: move the code that uses `{condition}` to crates/os",
+                file.display()
+            );
+        }
+    }
+}
+
 #[test]
 fn pure_code_uses_no_files_network_or_clock() {
     const PURE: [&str; 40] = [
