@@ -93,7 +93,9 @@ fn verdict(health: &ClusterHealth) -> (Tone, String) {
         ),
         Verdict::MembersDown { down, voters } => (
             Tone::Bad,
-            format!("with {down} of {voters} members not ready, etcd cannot tolerate another failure."),
+            format!(
+                "with {down} of {voters} members not ready, etcd cannot tolerate another failure."
+            ),
         ),
         Verdict::TooFewBackups { nodes: 0 } => {
             (Tone::Bad, "no available node has a current backup.".into())
@@ -105,13 +107,17 @@ fn verdict(health: &ClusterHealth) -> (Tone, String) {
         Verdict::HealthUnknown { healthy, voters } => (
             Tone::Warning,
             format!(
-                "only {healthy} of {voters} etcd members could be confirmed healthy. Do not take a \
-                 node down until you have checked the others."
+                "only {healthy} of {voters} etcd members could be confirmed healthy. Do not take \
+                 a node down until you have checked the others."
             ),
         ),
-        Verdict::MembershipDisputed => (Tone::Warning, "the nodes' newest backups disagree about etcd's members. Unless you have just changed \
-             the membership, check for a split cluster.".into()),
-Verdict::MembershipUnknown => (
+        Verdict::MembershipDisputed => (
+            Tone::Warning,
+            "the nodes' newest backups disagree about etcd's members. Unless you have just \
+             changed the membership, check for a split cluster."
+                .into(),
+        ),
+        Verdict::MembershipUnknown => (
             Tone::Unknown,
             "no node has reported etcd's members. This requires a first backup, and up-to-date \
              backup servers and CRDs."
