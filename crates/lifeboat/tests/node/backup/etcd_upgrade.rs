@@ -5,7 +5,7 @@ use crate::support::node::{
 };
 use serde_json::Value;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use tempfile::TempDir;
 use test_support::etcd_binaries::{EtcdMinorVersion, require};
 use test_support::etcd_client::BlockingEtcdClient;
@@ -41,20 +41,23 @@ fn backups_stay_intact_during_upgrade_from_3_5_to_3_6() {
         })
         .collect();
     // Write continuously, through whichever member is up.
-    let stop = AtomicBool::new(false);
     let acknowledged = AtomicI64::new(0);
     let endpoints: Vec<_> = servers
         .iter()
         .map(|server| server.endpoint.clone())
         .collect();
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        // Dropping this stops the writer, even if the test panics.
+        let running = std::sync::Arc::new(());
+        let test = std::sync::Arc::downgrade(&running);
+        let (endpoints, acknowledged) = (&endpoints, &acknowledged);
+        scope.spawn(move || {
             let clients: Vec<_> = endpoints
                 .iter()
                 .map(|at| BlockingEtcdClient::connect(at))
                 .collect();
             for number in 0usize.. {
-                if stop.load(Ordering::Relaxed) {
+                if test.strong_count() == 0 {
                     return;
                 }
                 let key = format!("/registry/pods/{}", number % 500);
@@ -85,7 +88,6 @@ fn backups_stay_intact_during_upgrade_from_3_5_to_3_6() {
                 (record["snapshot"]["storage_version"] == "3.6.0").then_some(())
             });
         }
-        stop.store(true, Ordering::Relaxed);
     });
     let written = acknowledged.load(Ordering::Relaxed);
     for ((agent, repository), server) in agents.iter_mut().zip(&repositories).zip(&servers) {

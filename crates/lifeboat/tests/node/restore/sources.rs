@@ -9,7 +9,6 @@ use rstest::rstest;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
@@ -280,12 +279,15 @@ fn databases_that_are_cloned_while_etcd_writes_are_restored() {
     let source = TestEtcd::start_with(&binaries, &options);
     let db = disk.path().join("etcd/member/snap/db");
     fill(&source, 1);
-    let ended = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let writing = scope.spawn(|| {
+        // Dropping this stops the writer, even if the test panics.
+        let running = std::sync::Arc::new(());
+        let test = std::sync::Arc::downgrade(&running);
+        let source = &source;
+        scope.spawn(move || {
             let client = source.client();
             let mut number = 0u32;
-            while !ended.load(Ordering::Relaxed) {
+            while test.strong_count() > 0 {
                 number += 1;
                 client.put(format!("key-{}", number % 500).as_bytes(), &[7; 3000]);
             }
@@ -300,13 +302,11 @@ fn databases_that_are_cloned_while_etcd_writes_are_restored() {
             assert!(cloned.unwrap().success());
             let (restored, _) = start_restored(&binaries, text(&clone), &["--skip-hash-check"]);
             let reached = revision(&restored);
-            let hashes = [&restored, &source].map(|server| hash_kv(server, reached));
+            let hashes = [&restored, source].map(|server| hash_kv(server, reached));
             assert_eq!(hashes[0], hashes[1], "at revision {reached}");
             drop(restored);
             std::fs::remove_file(clone).unwrap();
         }
-        ended.store(true, Ordering::Relaxed);
-        writing.join().unwrap();
     });
 }
 
