@@ -185,7 +185,8 @@ pub(super) fn quota(
     summary: Option<&NodeSummary>,
 ) -> Tile {
     const HEADING: &str = "etcd quota";
-    const NOTE: &str = "As of the last backup. At its quota, etcd rejects all writes.";
+    const NOTE: &str = "As of the last backup. At its quota, etcd rejects all writes. \
+                        Growth is forecast only above 50%.";
     let Some((bytes, etcd)) = database else {
         return Tile::new(
             HEADING,
