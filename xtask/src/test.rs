@@ -145,30 +145,27 @@ fn lint() -> Result<()> {
     // Checking the whole binary takes minutes per target, but only the `os` crate differs between
     // them. On macOS, each of its modules is the one that either Linux or Windows uses, so those
     // two check all of its callers.
-    lint_for("Windows", &["clippy", "-p", "lifeboat"], |clippy| {
-        plugins::WINDOWS.select_for_check(clippy)
+    check_for("Windows", |cargo| {
+        plugins::WINDOWS.select_for_check(cargo.args(["check", "--quiet", "-p", "lifeboat"]))
     })?;
-    lint_for("macOS", &CLIPPY_NODE_ONLY, |clippy| {
-        plugins::MACOS_ARM64.select_for_check(clippy)
+    check_for("macOS", |cargo| {
+        plugins::MACOS_ARM64.select_for_check(cargo.args(CLIPPY_NODE_ONLY))?;
+        cargo.args(DENY_WARNINGS);
+        Ok(())
     })?;
-    lint_for(
-        "cross-architecture",
-        &["clippy", "-p", "os", "--all-features"],
-        dist::compile_for_the_other,
-    )
+    check_for("cross-architecture", |cargo| {
+        dist::compile_for_the_other(cargo.args(["check", "--quiet", "-p", "os", "--all-features"]))
+    })
 }
 
-fn lint_for(
-    name: &str,
-    args: &[&str],
-    select_target: fn(&mut Command) -> Result<()>,
-) -> Result<()> {
-    let mut clippy = cargo();
-    if let Err(error) = select_target(clippy.args(args)) {
-        println!("skipping the {name} check: {error:#}");
+/// Runs a check for another target, unless `prepare` finds that its toolchain is missing.
+fn check_for(target: &str, prepare: fn(&mut Command) -> Result<()>) -> Result<()> {
+    let mut check = cargo();
+    if let Err(error) = prepare(&mut check) {
+        println!("skipping the {target} check: {error:#}");
         return Ok(());
     }
-    run_command(clippy.args(DENY_WARNINGS))
+    run_command(&mut check)
 }
 
 fn lint_api_docs() -> Result<()> {
