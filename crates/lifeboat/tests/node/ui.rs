@@ -57,7 +57,13 @@ fn every_change_is_counted_once_and_gaps_are_reported() {
         plugin.arg0("kubectl-lifeboat");
         plugin
     };
-    RunningUi::start(plugin().args(["ui", text(&dir)])).wait_for(WEB, "kubectl lifeboat get");
+    let page =
+        RunningUi::start(plugin().args(["ui", text(&dir)])).wait_for("/changes", "--backup-dir");
+    let (before, _) = page.split_once("--sum").unwrap();
+    assert!(
+        before.rsplit("<code").next().unwrap().contains("kubectl"),
+        "{page}"
+    );
     for (verb, flag) in [("get", "-oyaml"), ("history", "-p")] {
         let args = [verb, flag, "cm/0-0", "-nshop", "--backup-dir", text(&dir)];
         let shown = told(&plugin().args(args).output().unwrap());

@@ -237,8 +237,11 @@ fn windows_plugin_manages_a_cluster() {
     wine.ok("restore --undo --yes");
     assert_eq!(web()["data"]["color"], "red");
 
-    let ui = test_support::web_ui::RunningUi::start(&mut wine.plugin("ui"));
+    let ui = test_support::web_ui::RunningUi::start(
+        &mut wine.plugin(r"ui --kubeconfig C:\my~work\config"),
+    );
     ui.wait_for("/?wait=1", "only 1 voting member");
+    ui.wait_for("/changes", r"work\config'");
     ui.wait_for("/changes?q=web", "<ins>green</ins>");
     ui.wait_for(
         "/object?key=/registry/configmaps/default/web&wait=1",
@@ -254,11 +257,6 @@ fn windows_plugin_manages_a_cluster() {
         "color: blue",
     );
 
-    let ui = test_support::web_ui::RunningUi::start(&mut wine.plugin(r"ui C:\my~work"));
-    ui.wait_for(
-        "/object?key=/registry/configmaps/default/web",
-        r"'C:\my work'",
-    );
     wine.prints(
         r"get configmap/web --backup-dir C:\my~work -o yaml",
         "color: blue",
