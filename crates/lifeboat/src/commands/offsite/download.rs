@@ -2,6 +2,7 @@
 
 use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::offsite_download::{accept_newest, download};
+use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::verify_report::format_report;
 use crate::cli::{exit_code, output};
 use anyhow::Context;
@@ -15,6 +16,7 @@ use offsite::select::downloader::{DownloadOptions, DownloadedBackup};
 use offsite::select::{backup_url::split_lineage, changes::DownloadedChanges};
 use policy::time_parser::parse_time;
 use repository::directory::Repository;
+use repository::verify::snapshot::{VerifyLevel, VerifyOptions, verify};
 use restore::LATEST;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
@@ -104,25 +106,31 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let mut outcome = DownloadedChanges::default();
     let wanted = args.newest.then_some(WantedChanges::Until(None));
     let changes = Some((wanted, &mut outcome));
-    let is_present = |error: &anyhow::Error| {
-        matches!(
-            error.downcast_ref(),
-            Some(FetchError::AlreadyDownloaded { .. })
-        )
-    };
-    let mut is_intact = true;
-    match download(&args.name, &request, &*store, &options, changes) {
-        Err(error) if args.newest && is_present(&error) => output::note(&error.to_string()),
-        downloaded => {
-            let DownloadedBackup { path, report, .. } = downloaded?;
-            output::print(&format_report(&path.display().to_string(), &report));
+    let (path, report) = match download(&args.name, &request, &*store, &options, changes) {
+        Ok(DownloadedBackup { path, report, .. }) => {
             hold_downloaded_backup(&args.to, &path);
-            is_intact = report.ok;
+            (path, report)
         }
-    }
+        Err(error) => match error.downcast_ref() {
+            // The changes were added to an earlier download, which may have been damaged since.
+            Some(FetchError::AlreadyDownloaded { path }) if args.newest => {
+                output::note(&error.to_string());
+                let options = VerifyOptions {
+                    level: VerifyLevel::Content,
+                    trailer_optional: false,
+                };
+                let bar = TerminalProgress::new();
+                let report = verify(path, &options, &bar);
+                bar.finish();
+                (path.clone(), report?)
+            }
+            _ => return Err(error),
+        },
+    };
+    output::print(&format_report(&path.display().to_string(), &report));
     if let Some(last) = accept_newest(outcome)? {
         let flag = restore::RecoveryTarget::Revision(last).flag();
         output::note(&format!("to include the changes, restore with {flag}"));
     }
-    Ok(exit_code::success_if(is_intact))
+    Ok(exit_code::success_if(report.ok))
 }

@@ -42,6 +42,24 @@ fn backups_are_downloaded_verified_and_read() {
 }
 
 #[test]
+fn adding_changes_to_a_corrupt_download_fails() {
+    let dir = TempDir::new().unwrap();
+    let fetch = "offsite fetch file://SAMPLE/store latest --offsite-key SAMPLE/key --newest";
+    for _ in 0..2 {
+        assert!(plugin(&dir, fetch).status.success());
+    }
+    let snapshot = dir
+        .path()
+        .join("2026-12-28_050055/snapshot_2026-12-28_050055.db");
+    let mut bytes = std::fs::read(&snapshot).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(&snapshot, bytes).unwrap();
+    let output = plugin(&dir, fetch);
+    assert_eq!(output.status.code(), Some(1), "{}", told(&output));
+    assert!(told(&output).contains("SHA-256"), "{}", told(&output));
+}
+
+#[test]
 fn flags_and_commands_that_do_not_apply_are_rejected() {
     let dir = TempDir::new().unwrap();
     for line in [
