@@ -246,9 +246,30 @@ const DOWNLOAD_DIR_PREFIX: &str = "etcd-lifeboat-copy-";
 #[cfg(feature = "offsite")]
 impl Drop for TempDownload {
     fn drop(&mut self) {
-        // If removal fails, the leftover directory is hidden and clearly named.
-        let _ = durable_file::remove_recursive(&self.0.path);
+        let path = &self.0.path;
+        if let Err(error) = remove_files(path) {
+            super::output::note(&format!(
+                "cannot remove the decrypted download {}: {error}; delete it manually",
+                path.display()
+            ));
+        }
+        // Windows may keep a directory until its deleted files are closed. The next download
+        // removes it.
+        let _ = durable_file::remove_recursive(path);
     }
+}
+
+/// Removes as many files as possible, and leaves the directories.
+#[cfg(feature = "offsite")]
+fn remove_files(path: &Path) -> std::io::Result<()> {
+    if !path.symlink_metadata()?.is_dir() {
+        return durable_file::remove_file(path);
+    }
+    let mut result = Ok(());
+    for entry in path.read_dir()? {
+        result = result.and(remove_files(&entry?.path()));
+    }
+    result
 }
 
 #[cfg(feature = "offsite")]

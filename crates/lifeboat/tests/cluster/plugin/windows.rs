@@ -319,6 +319,11 @@ fn windows_plugin_reads_backups_without_a_cluster() {
     for (point, value) in [("--newest", "third"), ("--at-revision=3", "second")] {
         let line = format!("get --raw key --print-value-only {point} --from {source}");
         assert_eq!(wine.ok(&line), value);
+        let files = Command::new("find")
+            .arg(&temp)
+            .args(["-type", "f"])
+            .output();
+        assert_eq!(told(&files.unwrap()), "", "{point} left decrypted files");
     }
     wine.prints(&format!("history --raw key -p --from {source}"), "second");
     assert_eq!(entries(&temp), [] as [PathBuf; 0]);
