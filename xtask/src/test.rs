@@ -149,12 +149,13 @@ fn lint() -> Result<()> {
         plugins::WINDOWS.select_for_check(cargo.args(["check", "--quiet", "-p", "lifeboat"]))
     })?;
     check_for("macOS", |cargo| {
-        plugins::MACOS_ARM64.select_for_check(cargo.args(CLIPPY_NODE_ONLY))?;
-        cargo.args(DENY_WARNINGS);
-        Ok(())
+        cargo.args(["check", "--quiet", "-p", "os", "--all-features"]);
+        plugins::MACOS_ARM64.select_for_check(cargo)
     })?;
     check_for("cross-architecture", |cargo| {
-        dist::compile_for_the_other(cargo.args(["check", "--quiet", "-p", "os", "--all-features"]))
+        dist::compile_for_the_other(cargo.args(CLIPPY_NODE_ONLY))?;
+        cargo.args(DENY_WARNINGS);
+        Ok(())
     })
 }
 
