@@ -19,7 +19,7 @@ pub(crate) struct PluginTarget {
     pub(crate) suffix: &'static str,
 }
 
-pub(crate) const MACOS_ARM64: PluginTarget = PluginTarget {
+const MACOS_ARM64: PluginTarget = PluginTarget {
     os: "darwin",
     architecture: "arm64",
     triple: "aarch64-apple-darwin",
@@ -30,7 +30,7 @@ const MACOS_AMD64: PluginTarget = PluginTarget {
     triple: "x86_64-apple-darwin",
     ..MACOS_ARM64
 };
-pub(crate) const WINDOWS: PluginTarget = PluginTarget {
+const WINDOWS: PluginTarget = PluginTarget {
     os: "windows",
     architecture: "amd64",
     triple: "x86_64-pc-windows-gnu",
@@ -112,8 +112,15 @@ pub(crate) fn require_compilers() -> Result<()> {
 pub(crate) fn type_check() -> Result<Command> {
     let mut check = cargo();
     check.args(["check", "--quiet", "--locked", "-p", "lifeboat"]);
-    WINDOWS.select_for_check(&mut check)?;
-    MACOS_ARM64.select_for_check(&mut check)?;
+    for PluginTarget { triple, .. } in [WINDOWS, MACOS_ARM64] {
+        dist::install_standard_library(triple)?;
+        check.args(["--target", triple]);
+        // Nothing is linked, so build scripts need not compile their C code.
+        for tool in ["CC", "AR"] {
+            let variable = format!("{tool}_{}", triple.replace('-', "_"));
+            check.env(variable, "true");
+        }
+    }
     Ok(check)
 }
 
@@ -138,17 +145,6 @@ pub(crate) fn test_under_wine() -> Result<()> {
 }
 
 impl PluginTarget {
-    /// Adds this target to a `cargo check` or `cargo clippy` command.
-    pub(crate) fn select_for_check(self, check: &mut Command) -> Result<()> {
-        dist::install_standard_library(self.triple)?;
-        check.args(["--target", self.triple]);
-        // Nothing is linked, so build scripts need not compile their C code.
-        for tool in ["CC", "AR"] {
-            check.env(format!("{tool}_{}", self.triple.replace('-', "_")), "true");
-        }
-        Ok(())
-    }
-
     fn file_name(self) -> String {
         format!(
             "kubectl-lifeboat-{}-{}{}",

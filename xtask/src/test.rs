@@ -79,7 +79,6 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     // The audit needs the requests of every cluster test.
     if args.full || args.all {
         run_tests(runner.permission_audit(), &skips)?;
-        lint_api_docs()?;
     }
     println!(
         "\nall tests that can run on this machine passed in {} s",
@@ -91,8 +90,6 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 fn run_tests(mut tests: Command, skips: &tempfile::NamedTempFile) -> Result<()> {
-    // The Go programs that tests start are short-lived, so trade memory for less garbage collection.
-    tests.env("GOGC", "400");
     run_command(tests.env(SKIPS_FILE, skips.path()))
 }
 
@@ -137,39 +134,25 @@ fn quick(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
 }
 
 const DENY_WARNINGS: [&str; 4] = ["--quiet", "--", "-D", "warnings"];
+/// The build without Kubernetes support contains all architecture-specific code.
 const CLIPPY_NODE_ONLY: [&str; 4] = ["clippy", "-p", "lifeboat", "--no-default-features"];
 
 fn lint() -> Result<()> {
     let all = ["clippy", "--workspace", "--all-targets"];
     run_command(cargo().args(all).args(DENY_WARNINGS))?;
-    // Checking the whole binary takes minutes per target, but only the `os` crate differs between
-    // them. On macOS, each of its modules is the one that either Linux or Windows uses, so those
-    // two check all of its callers.
-    check_for("Windows", |cargo| {
-        plugins::WINDOWS.select_for_check(cargo.args(["check", "--quiet", "-p", "lifeboat"]))
-    })?;
-    check_for("macOS", |cargo| {
-        cargo.args(["check", "--quiet", "-p", "os", "--all-features"]);
-        plugins::MACOS_ARM64.select_for_check(cargo)
-    })?;
-    check_for("cross-architecture", |cargo| {
-        dist::compile_for_the_other(cargo.args(CLIPPY_NODE_ONLY))?;
-        cargo.args(DENY_WARNINGS);
-        Ok(())
-    })
-}
-
-/// Runs a check for another target, unless `prepare` finds that its toolchain is missing.
-fn check_for(target: &str, prepare: fn(&mut Command) -> Result<()>) -> Result<()> {
-    let mut check = cargo();
-    if let Err(error) = prepare(&mut check) {
-        println!("skipping the {target} check: {error:#}");
-        return Ok(());
+    // This checks cheaply that a release can be built for the other architecture.
+    let mut clippy = cargo();
+    clippy.args(CLIPPY_NODE_ONLY);
+    if let Err(error) = dist::compile_for_the_other(&mut clippy) {
+        println!("skipping the cross-compilation check: {error:#}");
+        clippy = cargo();
+        clippy.args(CLIPPY_NODE_ONLY);
     }
-    run_command(&mut check)
-}
-
-fn lint_api_docs() -> Result<()> {
+    run_command(clippy.args(DENY_WARNINGS))?;
+    match plugins::type_check() {
+        Ok(mut check) => run_command(&mut check)?,
+        Err(error) => println!("skipping the macOS and Windows check: {error:#}"),
+    }
     let mut doc = cargo();
     doc.args(["doc", "--workspace", "--no-deps", "--quiet"]);
     run_command(doc.env("RUSTDOCFLAGS", "-D warnings"))
@@ -178,7 +161,6 @@ fn lint_api_docs() -> Result<()> {
 /// Runs every test, including those that are ignored because they are slow.
 fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
     minimum_rust_version()?;
-    run_command(&mut plugins::type_check()?)?;
     let image = image::for_this_machine()?;
     let mut tests = runner.all_tests();
     tests.env(IMAGE, image);

@@ -339,7 +339,6 @@ fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
     }
 }
 
-/// CI relies on this to check only a part of the workspace for some targets.
 #[test]
 fn only_the_os_crate_depends_on_the_operating_system_or_architecture() {
     let mut files = Vec::new();
