@@ -244,47 +244,49 @@ impl MainLoop {
                 .await;
         }
         while !self.stop.is_requested() && !plan.has_changed().unwrap_or(false) {
-            match scheduler.poll(Timestamp::now()) {
-                SchedulerAction::Run(_) => {
-                    // After failures the next run is due immediately, so check for a claim here
-                    // too.
-                    if self.is_claimed_by_pod().await {
-                        *lock = None;
-                        return;
-                    }
-                    if !self.ensure_server_lock(lock, plan).await {
-                        return;
-                    }
-                    self.back_up_all_instances(&mut scheduler, Trigger::Schedule, keep, plan)
-                        .await;
-                }
-                SchedulerAction::Wait(duration) => tokio::select! {
-                    () = self.stop.sleep(duration) => {}
+            let action = scheduler.poll(Timestamp::now());
+            let is_due = matches!(action, SchedulerAction::Run(_));
+            if !is_due {
+                tokio::select! {
+                    () = self.idle(action) => continue,
                     _ = plan.changed() => return,
                     () = self.wait_for_pod_claim() => {
                         *lock = None;
                         return;
                     }
-                    _ = requests.changed() => {
-                        if !self.ensure_server_lock(lock, plan).await {
-                            return;
-                        }
-                        tracing::info!("taking an on-demand backup");
-                        self.back_up_all_instances(&mut scheduler, Trigger::Request, keep, plan).await;
-                    }
-                },
-                SchedulerAction::Never => {
-                    tracing::error!(
-                        "the schedule has no future runs; no backups will be taken until it is \
-                         changed"
-                    );
-                    tokio::select! {
-                        () = self.stop.wait() => {}
-                        _ = plan.changed() => return,
-                    }
+                    // The request stays pending if the plan changes while waiting for the lock.
+                    Ok(()) = requests.changed() => requests.mark_changed(),
                 }
             }
+            // After failures the next run is due immediately, so check for a claim here too.
+            if self.is_claimed_by_pod().await {
+                *lock = None;
+                return;
+            }
+            if !self.ensure_server_lock(lock, plan).await {
+                return;
+            }
+            // A due run serves a pending request too, so that back-to-back runs cannot starve it.
+            let trigger = if requests.borrow_and_update().has_changed() {
+                tracing::info!("taking an on-demand backup");
+                Trigger::Request
+            } else {
+                Trigger::Schedule
+            };
+            self.back_up_all_instances(&mut scheduler, trigger, keep, plan)
+                .await;
         }
+    }
+
+    /// Waits until the scheduler must be polled again or the server is stopped.
+    async fn idle(&self, action: SchedulerAction) {
+        if let SchedulerAction::Wait(duration) = action {
+            return self.stop.sleep(duration).await;
+        }
+        tracing::error!(
+            "the schedule has no future runs; no scheduled backups will be taken until it is changed"
+        );
+        self.stop.wait().await;
     }
 
     /// Returns whether a backup was due while the server was stopped. Disk errors are left for the
