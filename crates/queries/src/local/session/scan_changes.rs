@@ -58,7 +58,8 @@ impl ChangeScan<'_> {
         first_key: &str,
         reply: &mut dyn FnMut(BrowseReply),
     ) -> Result<(), MultiSegmentError> {
-        let start = Instant::now();
+        // The slice starts after the seek. Otherwise, a slow seek would leave time for only one key.
+        let mut start = None;
         let mut counts = BTreeMap::new();
         let mut current = KeyProgress::default();
         let mut records = self.history.records_from(first_key.as_bytes())?;
@@ -66,7 +67,7 @@ impl ChangeScan<'_> {
             if record.key != current.key {
                 current.flush(reply);
                 if !current.key.is_empty()
-                    && start.elapsed() > TIME_SLICE
+                    && start.get_or_insert_with(Instant::now).elapsed() > TIME_SLICE
                     && let Ok(key) = str::from_utf8(record.key)
                 {
                     reply(BrowseReply::ResumeAt(key.into()));
