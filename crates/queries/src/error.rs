@@ -35,12 +35,12 @@ pub enum QueryError {
     #[error("{0}")]
     UnknownUpgrade(upgrade_check::KubernetesVersionError),
     #[error(
-        "--at cannot be used with --from: a backup or snapshot captures only one point in time, \
-         unless it is an off-site URL with uploaded changes"
+        "cannot read another point in time from the backup or snapshot that --from names, because \
+         it has no changes. Omit --at and --at-revision, or omit --from to use the change log"
     )]
     TimeInSnapshot,
     #[error(
-        "cannot show changes with --from: a backup or snapshot captures only one point in time. \
+        "cannot show changes with --from: this backup or snapshot has only one point in time. \
          Omit --from to use the change log"
     )]
     ChangesInSnapshot,

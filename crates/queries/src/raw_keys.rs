@@ -116,7 +116,7 @@ pub fn diff(
 ) -> Result<(Vec<String>, Vec<QueryWarning>)> {
     const OLD: u8 = 0;
     const NEW: u8 = 1;
-    let scratch = ScratchDir::new(root);
+    let scratch = ScratchDir::new(&Repository::open_as_owner(root)?.scratch_dir());
     let mut sorter = ExternalSorter::keep_all(&scratch);
     let (mut described, mut warnings) = (Vec::new(), Vec::new());
     for (side, when) in [OLD, NEW].into_iter().zip(between) {

@@ -89,7 +89,7 @@ pub struct HistoryGap {
 
 impl ChangeHistory {
     pub fn open(repository: &Repository) -> Result<Self, StateViewError> {
-        let timeline = Timeline::load(repository, &repository.entries()?)?;
+        let timeline = Timeline::for_query(repository)?;
         let incarnations: BTreeMap<_, _> = timeline.incarnations().into_iter().collect();
         let spans = timeline
             .log_chunks()
@@ -105,7 +105,7 @@ impl ChangeHistory {
         Ok(ChangeHistory {
             spans: spans.filter(|span| span.time_range().is_some()).collect(),
             timeline,
-            scratch: ScratchDir::new(repository.root()),
+            scratch: ScratchDir::new(&repository.scratch_dir()),
         })
     }
 

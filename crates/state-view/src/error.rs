@@ -45,6 +45,11 @@ pub enum StateViewError {
          {first}. Another node or an off-site destination may have an older backup"
     )]
     TooEarly { requested: String, first: Timestamp },
+    #[error(
+        "the state at that time is unknown: this backup's history ends at {at:.0}, with revision \
+         {revision}. Pass that revision to --at-revision, or read from the off-site URL"
+    )]
+    AfterDownload { at: Timestamp, revision: i64 },
     #[error("revision {requested} not found: the most recent revision on this disk is {newest}")]
     TooNew { requested: i64, newest: i64 },
 }

@@ -3,9 +3,9 @@
 use super::error::StateViewError;
 use change_log::{IncarnationId, SegmentName, covered_until};
 use jiff::Timestamp;
+use repository::directory::Repository;
 use repository::timeline::time_lookup::TimeLookup;
 use repository::timeline::{Timeline, TimelineBackup, TimelinePoint, UnknownStateReason};
-use std::path::Path;
 
 /// The point in time that the user asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,15 +62,21 @@ pub(super) fn resolve_point(
     timeline: &Timeline,
     requested: RequestedPoint,
     scope: KeyScope<'_>,
-    root: &Path,
+    repository: &Repository,
 ) -> Result<(TimelinePoint, PointAccuracy), StateViewError> {
-    let nothing = || StateViewError::NoHistory(root.into());
+    let nothing = || StateViewError::NoHistory(repository.root().into());
     let running = timeline.running_incarnation().ok_or_else(nothing)?;
     let newest = timeline.newest_point(running).ok_or_else(nothing)?;
     match requested {
         RequestedPoint::Newest => Ok((newest, PointAccuracy::Exact)),
         RequestedPoint::Time(time) => {
             match timeline.at_time(time, &scope.prefixes())? {
+                TimeLookup::After(
+                    TimelinePoint { at, revision, .. },
+                    UnknownStateReason::NotYet,
+                ) if repository.is_single_backup() => {
+                    Err(StateViewError::AfterDownload { at, revision })
+                }
                 // Use the newest state. Commands warn separately if the log is behind.
                 TimeLookup::Found(point) | TimeLookup::After(point, UnknownStateReason::NotYet) => {
                     Ok((point, PointAccuracy::Exact))

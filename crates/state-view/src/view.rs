@@ -170,8 +170,8 @@ impl StateView {
         requested: RequestedPoint,
         scope: KeyScope<'_>,
     ) -> Result<Self, StateViewError> {
-        let timeline = Timeline::load(repository, &repository.entries()?)?;
-        let (point, accuracy) = resolve_point(&timeline, requested, scope, repository.root())?;
+        let timeline = Timeline::for_query(repository)?;
+        let (point, accuracy) = resolve_point(&timeline, requested, scope, repository)?;
         let sources = choose_sources(&timeline, &point, scope);
         let StateSources { backup, segments } =
             sources.ok_or(StateViewError::NoBackup { at: point.at })?;
@@ -206,7 +206,7 @@ impl StateView {
             history,
             missing: missing.prefixes,
             key_index,
-            scratch_dir: repository.root().into(),
+            scratch_dir: repository.scratch_dir(),
         })
     }
 

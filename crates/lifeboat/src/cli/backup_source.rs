@@ -4,6 +4,7 @@
 use crate::cli::{exit_code::usage_error, output, prompt};
 use jiff::{Timestamp, Zoned};
 use policy::time_parser::parse_time;
+use repository::change_log::ChangeLog;
 use restore::{
     INCARNATION_PROMPT, LATEST, RecoveryTarget, ResolvedRecoveryPoint, SelectedSnapshot,
     resolve_recovery_point, resolve_snapshot,
@@ -183,7 +184,7 @@ impl SourceArgs {
     ) -> anyhow::Result<(ResolvedSource, Option<PathBuf>)> {
         let dir = std::env::temp_dir();
         #[cfg(feature = "offsite")]
-        if let Some(url) = as_url(text, changes)? {
+        if let Some(url) = as_url(text, Changes::None)? {
             let mut remote = self.remote(url, changes)?;
             let source = remote.download_temporarily(root, &dir)?;
             let dir = remote
@@ -191,7 +192,21 @@ impl SourceArgs {
                 .into_repository(&source.selected.path, changes.target())?;
             return Ok((source, dir));
         }
-        Ok((self.resolve_with(text, root, &dir, changes)?, None))
+        let source = self.resolve(text, root, &dir)?;
+        let backup = source.selected.path.clone();
+        let log = ChangeLog::inside(&backup);
+        let coverage = log.dir().exists().then(|| log.coverage()).transpose()?;
+        let Some(coverage) = coverage.flatten() else {
+            as_url(text, changes)?;
+            return Ok((source, None));
+        };
+        let is_wanted = !matches!(changes, Changes::None | Changes::Mention);
+        let until = text::display::format_local(coverage.until);
+        let verb = if is_wanted { "using" } else { "not using" };
+        output::note(&format!(
+            "{verb} the changes downloaded with this backup, which end at {until}"
+        ));
+        Ok((source, is_wanted.then_some(backup)))
     }
 
     /// Downloads an off-site backup into the backup directory, where it remains. Returns its path,

@@ -16,7 +16,6 @@ use state_view::{
 };
 use std::cell::Cell;
 use std::ops::ControlFlow;
-use std::path::Path;
 
 fn resolve(source: &LocalHistory, query: &GetQuery) -> Result<ResolvedTime> {
     match (query.at, source.repository()) {
@@ -75,8 +74,8 @@ pub(super) fn read(
         count.set(count.get() + 1);
         emit(line)
     };
-    let root = source.repository().map(Repository::root);
-    let scratch = ScratchDir::new(root.unwrap_or(Path::new("")));
+    let dir = source.repository().map(Repository::scratch_dir);
+    let scratch = ScratchDir::new(&dir.unwrap_or_default());
     let mut changed_later = OnDiskKeySetBuilder::new(&scratch);
     if let Some(repository) = source.repository().filter(|_| is_individual) {
         ChangeHistory::open(repository)?.for_each_deleted_since(

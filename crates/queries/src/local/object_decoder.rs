@@ -33,7 +33,7 @@ pub(super) struct ArchiveQueue {
 impl ArchiveQueue {
     /// Queues a node's distinct archives, newest first.
     pub(super) fn from_repository(repository: &Repository) -> Result<Self, RepositoryError> {
-        let entries = repository.entries_local_first()?;
+        let entries = repository.history_entries()?;
         let mut seen = HashSet::new();
         let distinct = entries.iter().filter(|entry| {
             let files = entry.metadata().map(|record| &record.sha256);

@@ -41,7 +41,7 @@ fn group_for_key(key: &[u8], selection: Option<&ObjectSelection>) -> UsageGroup 
 pub(super) fn read(source: &LocalHistory) -> Result<StorageUsageReport> {
     let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
     source.catch_up(None);
-    let scratch = ScratchDir::new(repository.root());
+    let scratch = ScratchDir::new(&repository.scratch_dir());
     let mut tally = UsageTally::new(&scratch);
     let selection = source.root.clone().map(|root| ObjectSelection {
         roots: vec![root],

@@ -35,6 +35,11 @@ pub fn snapshot_file(name: &str) -> String {
     format!("snapshot_{name}.db")
 }
 
+/// The inverse of [`snapshot_file`].
+pub(super) fn snapshot_backup_name(file: &str) -> Option<&str> {
+    file.strip_prefix("snapshot_")?.strip_suffix(".db")
+}
+
 const ARCHIVE_PREFIX: &str = "static_kuberesources_";
 
 pub fn archive_file(name: &str) -> String {

@@ -20,6 +20,7 @@ pub(crate) mod lock_file;
 mod repository;
 mod retention_candidates;
 mod server_lock;
+mod single_backup;
 pub(crate) mod snapshot_read_tracker;
 mod staging;
 pub mod stored_backup;

@@ -22,6 +22,7 @@ pub struct TimelinePoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimelineBackup {
     pub path: PathBuf,
+    pub(super) snapshot: PathBuf,
     pub incarnation: usize,
     pub revision: i64,
     /// When its snapshot was taken.

@@ -4,7 +4,6 @@
 //! them: the last one of a segment must be present in a later backup of the same incarnation.
 
 use crate::change_log::ChangeLog;
-use crate::directory::file_names::snapshot_file;
 use crate::directory::snapshot_read_tracker::ComparedSnapshot;
 use crate::timeline::incarnation::TimelineBackup;
 use change_log::{SegmentName, SourceDatabase};
@@ -130,8 +129,7 @@ fn compare(
             first.after.main() <= 1 && first.until >= backup.at,
         ));
     }
-    let name = backup.path.file_name()?.to_str()?;
-    let file = ComparedSnapshot::open(&backup.path.join(snapshot_file(name)))?;
+    let file = ComparedSnapshot::open(&backup.snapshot)?;
     let database = SourceDatabase::open(&file).ok()?;
     let is_before = |name: &&SegmentName| name.to.main() <= backup.revision;
     let before = segments.iter().rfind(is_before);

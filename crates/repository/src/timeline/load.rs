@@ -43,6 +43,7 @@ fn verified_backups(repository: &Repository, entries: &[RepositoryEntry]) -> Vec
         let recorded = candidate.and_then(|item| item.recorded_incarnation.as_ref());
         Some(TimelineBackup {
             path: repository.root().join(&entry.name),
+            snapshot: entry.backup()?.snapshot(),
             // Backups of unknown incarnation must not be grouped with a known one.
             incarnation: candidate
                 .and_then(|item| item.incarnation)
@@ -61,6 +62,18 @@ fn verified_backups(repository: &Repository, entries: &[RepositoryEntry]) -> Vec
 }
 
 impl Timeline {
+    /// Builds the timeline for a query. A node's log reports unreadable segments as gaps, but in a
+    /// download they are an error, because the download can be repeated.
+    pub fn for_query(repository: &Repository) -> Result<Self, TimelineError> {
+        let timeline = Self::load(repository, &repository.history_entries()?)?;
+        if repository.is_single_backup() {
+            for (name, _) in &timeline.segments {
+                timeline.log.segment(name)?;
+            }
+        }
+        Ok(timeline)
+    }
+
     /// Builds the timeline from the verified backups in `entries` and the change log.
     pub fn load(
         repository: &Repository,

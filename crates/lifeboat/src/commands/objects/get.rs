@@ -36,7 +36,8 @@ pub(crate) struct Args {
     pub(super) objects: ObjectSelectorArgs,
     #[command(flatten)]
     pub(super) point: PointInTimeArgs,
-    /// With an off-site URL, include the most recent uploaded changes
+    /// With an off-site URL or a backup downloaded with its changes, include the most recent
+    /// uploaded changes
     #[arg(long, requires = "from", conflicts_with_all = ["at", "at_revision"])]
     newest: bool,
     #[command(flatten)]

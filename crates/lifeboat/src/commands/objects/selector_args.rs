@@ -109,7 +109,8 @@ impl EtcdPrefixArgs {
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct HistorySourceArgs {
     /// Read from a single backup or snapshot. Accepts a backup name or path, `latest`, any etcd
-    /// snapshot file, or an off-site URL. Only a URL provides other points in time
+    /// snapshot file, or an off-site URL. Only a URL or a backup that was downloaded with its
+    /// changes provides other points in time
     #[arg(long, value_name = "SOURCE")]
     pub(crate) from: Option<OsString>,
     /// Backup directory

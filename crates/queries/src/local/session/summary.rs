@@ -12,9 +12,8 @@ use state_view::StateViewError;
 const MAX_DAYS: usize = 30;
 
 pub(super) fn read(repository: &Repository) -> Result<NodeSummary> {
-    let timeline =
-        Timeline::load(repository, &repository.entries()?).map_err(StateViewError::from)?;
-    let entries = repository.entries_local_first()?;
+    let entries = repository.history_entries()?;
+    let timeline = Timeline::load(repository, &entries).map_err(StateViewError::from)?;
     let mut backups = entries.iter().filter_map(RepositoryEntry::metadata);
     let mut summary = NodeSummary {
         newest: backups

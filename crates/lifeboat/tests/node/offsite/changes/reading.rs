@@ -103,11 +103,62 @@ fn every_command_reaches_the_newest_change_or_a_point_in_time() {
         &etcd,
         newest,
     );
+    for (line, expected) in [
+        ("get cm web -n shop -o yaml --from", "crimson"),
+        (
+            &format!("get cm web -n shop -o yaml --at {time:.0} --from"),
+            "green",
+        ),
+        (
+            &format!("get cm web -n shop -o yaml --at-revision {green} --from"),
+            "green",
+        ),
+        (
+            "get cm web -n shop -o yaml --at before-deletion --from",
+            "blue",
+        ),
+        ("get --raw key --newest --from", "key\nlast"),
+        ("history cm/web -n shop -p --from", "green"),
+    ] as [(&str, &str); 6]
+    {
+        let output = site.run(&format!("{line} {}", text(&backup)), 0);
+        assert!(output.contains(expected), "{line}: {output}");
+    }
+    let output = told(&lifeboat(&[
+        "get",
+        "--raw",
+        "key",
+        "--backup-dir",
+        text(&backup),
+    ]));
+    assert!(
+        output.contains("key\nlast") && !output.contains("reset"),
+        "{output}"
+    );
     let local = ["--newest", "--dry-run", "--backup-dir", text(&fetched)];
     assert_eq!(restored(&local)["revision"], newest);
     site.run(&format!("verify {}", text(&backup)), 0);
     site.run(&format!("restore URL --at-revision {}", newest + 1), 1);
     site.run("restore latest --newest", 2);
+
+    // A renamed download works. Beyond its end or with corrupt changes, nothing is restored.
+    let renamed = site.path("incident");
+    std::fs::rename(&backup, &renamed).unwrap();
+    let restore_key = |point: &str, code| {
+        let flags = format!("--from {} --endpoints {}", text(&renamed), etcd.endpoint);
+        site.run(
+            &format!("restore-keys key --overwrite --yes {point} {flags}"),
+            code,
+        )
+    };
+    let last = format!("--at-revision {newest}");
+    assert!(restore_key(&format!("--at {:.0}", a_quiet_second()), 1).contains("history ends"));
+    restore_key(&last, 0);
+    for segment in renamed.join(".changes").read_dir().unwrap() {
+        std::fs::write(segment.unwrap().path(), "truncated").unwrap();
+    }
+    restore_key(&last, 1);
+    assert!(etcd.etcdctl_ok(&["get", "key"]).contains("last"));
 }
 
 #[test]
