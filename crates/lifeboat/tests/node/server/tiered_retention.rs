@@ -14,10 +14,11 @@ use test_support::requirement::scaled_timeout;
 
 const MIB: u64 = 1 << 20;
 
-/// Waits for a new backup.
+/// Waits for a new backup. If the change log uses up the space of a removed backup, the run first
+/// waits 90 seconds for that space.
 fn wait_for_one(repository: &Path, agent: &BackupServerProcess) {
     let before = names(repository, "backup").first().cloned();
-    let deadline = Instant::now() + scaled_timeout(Duration::from_secs(30));
+    let deadline = Instant::now() + scaled_timeout(Duration::from_secs(90 + 120));
     while names(repository, "backup").first() == before.as_ref() {
         assert!(Instant::now() < deadline, "no backup: {}", agent.log());
         std::thread::sleep(Duration::from_millis(50));
