@@ -1,7 +1,8 @@
 //! Tests `kubectl lifeboat ui` against a real API server and etcd.
 
-use crate::support::cluster::{Operator, OperatorCluster, cluster, get, path_with_plugin};
+use crate::support::cluster::{OperatorCluster, cluster, get, path_with_plugin};
 use crate::support::node::{told, wait_until};
+use crate::support::operator::Operator;
 use std::path::Path;
 use std::process::Command;
 use test_support::kubernetes::binaries;

@@ -1,11 +1,12 @@
 //! Provides simulated clusters and helpers for tests that run the operator.
 
 use crate::support::node;
-use crate::support::node::{command, newest, told, wait_until};
+use crate::support::node::{newest, told, wait_until};
 use serde_json::Value;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
+
 use std::time::Duration;
 use test_support::etcd_binaries::require_default;
 use test_support::kubernetes::binaries;
@@ -222,79 +223,6 @@ impl std::ops::Deref for OperatorCluster {
 impl std::ops::DerefMut for OperatorCluster {
     fn deref_mut(&mut self) -> &mut TestCluster {
         &mut self.cluster
-    }
-}
-
-/// An operator that runs outside of the cluster; dropping it kills it.
-pub(crate) struct Operator {
-    pub child: Child,
-    pub log: PathBuf,
-}
-
-impl Operator {
-    pub(crate) fn start(cluster: &OperatorCluster, identity: &str, more: &[&str]) -> Operator {
-        Operator::start_as(|_| {}, cluster, identity, more)
-    }
-
-    /// Starts an operator with a yearly schedule, so that each node takes exactly one backup.
-    pub(crate) fn start_yearly(cluster: &OperatorCluster) -> Operator {
-        let operator = Operator::start(cluster, "a", &["--controllers=*,-default-backup"]);
-        wait_until("the kind", || get(cluster, &["backups"]));
-        let version = get(cluster, &["crd", "backups.lifeboat.etcd.io"]).map_or(
-            "config.openshift.io/v1alpha1",
-            |_| "lifeboat.etcd.io/v1alpha1",
-        );
-        cluster.apply(&format!("{{apiVersion: {version}, kind: Backup, metadata: {{name: default}}, spec: {{etcd: {{schedule: '@yearly'}}}}}}"));
-        operator
-    }
-
-    pub(crate) fn start_as(
-        change: impl Fn(&mut Command),
-        cluster: &OperatorCluster,
-        identity: &str,
-        more: &[&str],
-    ) -> Operator {
-        let log = cluster.dir().join(format!("operator-{identity}.log"));
-        let flags = ["operator", "--image", IMAGE, "--identity", identity];
-        let mut command = command(&[&flags[..], &SHARED_MACHINE, more].concat());
-        change(&mut command);
-        let child = command
-            .env("KUBECONFIG", &cluster.kubeconfig)
-            .stderr(node::log_file(&log))
-            .spawn()
-            .unwrap();
-        Operator { child, log }
-    }
-
-    pub(crate) fn wait_for(&self, told: &str) {
-        wait_until(told, || self.log().contains(told).then_some(()));
-    }
-
-    /// Sends a GET request to the operator. Returns the status and body.
-    pub(crate) fn get(&self, path: &str) -> (u16, String) {
-        self.wait_for("metrics on http://");
-        let log = self.log();
-        let address = log.rsplit("metrics on http://").next().unwrap();
-        node::http_get(address.split('/').next().unwrap(), path)
-    }
-
-    pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap()
-    }
-
-    pub(crate) fn signal(&self, name: &str) {
-        node::signal(name, &self.child.id().to_string());
-    }
-}
-
-impl Drop for Operator {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        // Print the log before it is deleted with the cluster.
-        if std::thread::panicking() {
-            println!("the operator's log:\n{}", self.log());
-        }
     }
 }
 

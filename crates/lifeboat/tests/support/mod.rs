@@ -6,4 +6,5 @@ pub(crate) mod full_etcd;
 pub(crate) mod kubeadm;
 pub(crate) mod manual;
 pub(crate) mod node;
+pub(crate) mod operator;
 pub(crate) mod platform_node;

@@ -142,7 +142,7 @@ impl TestCluster {
             runtime,
             dir,
         };
-        cluster.wait_for_the_api_server();
+        cluster.start_api_server();
         for part in cluster
             .parts
             .values_mut()
@@ -166,19 +166,21 @@ impl TestCluster {
         cluster
     }
 
-    pub(super) fn wait_for_the_api_server(&mut self) {
+    /// Starts the API server unless it is running, and waits until it is ready. An API server exits
+    /// if its post-start hooks time out, so this restarts it, as the kubelet would.
+    pub fn start_api_server(&mut self) {
         let deadline = Instant::now() + READY_WITHIN;
         // Readiness implies that the built-in roles exist, which the other components need.
         while !self.is_ready() {
-            let alive = self
-                .parts
-                .get_mut(APISERVER)
-                .is_some_and(ComponentProcess::is_running);
             assert!(
-                alive && Instant::now() < deadline,
+                Instant::now() < deadline,
                 "the API server did not start: {}",
                 self.log_tail(APISERVER)
             );
+            let api_server = self.parts.get_mut(APISERVER).unwrap();
+            if !api_server.is_running() {
+                api_server.restart();
+            }
             std::thread::sleep(Duration::from_millis(300));
         }
     }

@@ -145,7 +145,7 @@ impl TestCluster {
         let (_, revision) = client.member_id_and_revision();
         client.compact(revision);
         self.fault(ClusterFault::Restart, APISERVER)?;
-        self.wait_for_the_api_server();
+        self.start_api_server();
         Ok(())
     }
 }

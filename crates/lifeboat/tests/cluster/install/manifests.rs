@@ -145,7 +145,7 @@ fn pods_exceed_the_restricted_level_only_as_expected() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
-    let _operator = crate::support::cluster::Operator::start(&cluster, "a", &[]);
+    let _operator = crate::support::operator::Operator::start(&cluster, "a", &[]);
     let namespace = ["-n", "etcd-lifeboat"];
     wait_until("the servers", || {
         get(&cluster, &crate::support::cluster::SET).map(|_| ())

@@ -537,9 +537,7 @@ fn metrics_require_authorization_and_survive_hostile_clients() {
     cluster.fault(ClusterFault::Stop, "kube-apiserver").unwrap();
     assert_eq!(https_get(&server, "/metrics", Some("new")).0, 500);
     assert_eq!(https_get(&server, "/metrics", Some(&reader)).0, 200);
-    cluster
-        .fault(ClusterFault::Start, "kube-apiserver")
-        .unwrap();
+    cluster.start_api_server();
     wait_until("the API server again", || {
         (https_get(&server, "/metrics", Some("newer")).0 == 401).then_some(())
     });

@@ -6,11 +6,12 @@
 //! cluster also treats as an upgrade.
 
 use crate::support::cluster::{
-    IMAGE, OTHER_IMAGE, Operator, OperatorCluster, SET, cluster, condition, get, local_volumes,
-    manifests, other_program, stale,
+    IMAGE, OTHER_IMAGE, OperatorCluster, SET, cluster, condition, get, local_volumes, manifests,
+    other_program, stale,
 };
 use crate::support::node;
 use crate::support::node::{assert_all_whole, list, told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::Command;

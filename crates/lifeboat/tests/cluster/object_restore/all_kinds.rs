@@ -1,8 +1,9 @@
 //! Tests that every kind that Kubernetes stores can be restored after its deletion, on a real API
 //! server with real controllers.
 
-use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat};
+use crate::support::cluster::{OperatorCluster, cluster, get, kubectl_lifeboat};
 use crate::support::node::{told, wait_until, wait_until_stable};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use test_support::kubernetes::binaries;
@@ -71,8 +72,13 @@ fn place(cluster: &OperatorCluster, example: &UpstreamExample) -> Option<(String
 }
 
 fn get_raw(cluster: &OperatorCluster, path: &str) -> Option<Value> {
-    let output = cluster.kubectl(&["get", "--raw", path]);
-    serde_json::from_slice(&output.stdout).ok()
+    // Polls read dozens of objects, so kubectl only repeats requests that fail unexpectedly.
+    let request = hyper::Request::get(path).body(Vec::new()).unwrap();
+    match cluster.block_on(cluster.client().request(request)) {
+        Ok(object) => Some(object),
+        Err(kube::Error::Api(status)) if status.code == 404 => None,
+        Err(_) => serde_json::from_slice(&cluster.kubectl(&["get", "--raw", path]).stdout).ok(),
+    }
 }
 
 /// Returns the object without its status and server-generated metadata.

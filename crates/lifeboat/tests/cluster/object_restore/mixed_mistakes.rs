@@ -1,8 +1,9 @@
 //! Tests that restoring after different deletions in several namespaces loses or duplicates no
 //! volume, stops no pod and reruns no Job.
 
-use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat};
+use crate::support::cluster::{OperatorCluster, cluster, get, kubectl_lifeboat};
 use crate::support::node::{told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use test_support::kubernetes::binaries;

@@ -9,11 +9,12 @@ mod successive_mistakes;
 mod terminating_namespace;
 
 use crate::support::cluster::{
-    Operator, OperatorCluster, cluster, cluster_of_images, get, installed, kubectl_lifeboat,
+    OperatorCluster, cluster, cluster_of_images, get, installed, kubectl_lifeboat,
 };
 use crate::support::manual::{Shell, blocks, page};
 use crate::support::node::clock::{Clock, HALF_AN_HOUR};
 use crate::support::node::{examples, names, told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use std::process::{Command, Output};
 use test_support::kubernetes::binaries;

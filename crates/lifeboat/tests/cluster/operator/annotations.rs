@@ -2,11 +2,11 @@
 //! the feature gate turns backups off.
 
 use crate::support::cluster::{
-    Operator, OperatorCluster, SET, annotate, cluster, condition, degraded, edit, get, kept,
-    local_volumes,
+    OperatorCluster, SET, annotate, cluster, condition, degraded, edit, get, kept, local_volumes,
 };
 use crate::support::node;
 use crate::support::node::{lifeboat, names, newest, text, told, wait_until};
+use crate::support::operator::Operator;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};

@@ -1,9 +1,10 @@
 //! Tests that on-demand backups and additional schedules work, and that invalid ones are rejected.
 
 use crate::support::cluster::{
-    IDLE_PERIOD, Operator, OperatorCluster, cluster, condition, degraded, get, stale,
+    IDLE_PERIOD, OperatorCluster, cluster, condition, degraded, get, stale,
 };
 use crate::support::node::{lifeboat, list, names, pvc, text, told, wait_until, wait_until_stable};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,10 +1,9 @@
 //! Tests that the operator converges despite crashes, API server outages, conflicting writers and
 //! large numbers of objects.
 
-use crate::support::cluster::{
-    Operator, OperatorCluster, SET, cluster, degraded, get, kept, stale,
-};
+use crate::support::cluster::{OperatorCluster, SET, cluster, degraded, get, kept, stale};
 use crate::support::node::{names, wait_until};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use test_support::kubernetes::conflict::{ConflictTarget, ConflictingWriter};
@@ -60,10 +59,10 @@ fn operator_converges_when_killed_before_any_write() {
         let kill = |command: &mut std::process::Command| {
             command.env("LIFEBOAT_TEST_KILLED_AT_WRITE", &at);
         };
-        let mut operator = Operator::start_as(kill, &cluster, "a", &[]);
+        let operator = Operator::start_as(kill, &cluster, "a", &[]);
         let started = Instant::now();
         let survived = wait_until("the operator to be killed or to finish", || {
-            if let Some(status) = operator.child.try_wait().unwrap() {
+            if let Some(status) = operator.exit_status() {
                 assert_eq!(status.code(), None, "{}", operator.log());
                 return Some(false);
             }
@@ -72,7 +71,8 @@ fn operator_converges_when_killed_before_any_write() {
                 request(&cluster, "once");
                 asked = true;
             }
-            let has_run = started.elapsed() > Duration::from_secs(8);
+            // The first seven attempts must reach their fatal write, however long that takes.
+            let has_run = kills > 6 && started.elapsed() > Duration::from_secs(8);
             (has_run && completed(&cluster, "once").is_some()).then_some(true)
         });
         if survived {
@@ -81,7 +81,6 @@ fn operator_converges_when_killed_before_any_write() {
         kills += 1;
     }
     println!("{kills} kills");
-    assert!(kills > 6, "{kills}");
     // No object is duplicated or missing.
     assert_eq!(count(&cluster, "daemonsets"), 1);
     assert_eq!(count(&cluster, "cronjobs"), 1);
@@ -112,9 +111,10 @@ fn goes_on_without_api_server(away: Duration) {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
-    let mut operator = Operator::start(&cluster, "a", &[]);
+    let operator = Operator::start(&cluster, "a", &[]);
     every_3_s(&cluster);
     cluster.may_be_refused = true;
+    operator.disable_restarts();
     cluster.fault(ClusterFault::Stop, "kube-apiserver").unwrap();
     let stopped = Instant::now();
     let mut before = kept(&cluster);
@@ -129,13 +129,11 @@ fn goes_on_without_api_server(away: Duration) {
     }
     // The operator must exit so that it cannot write without its Lease. The kubelet would restart
     // it.
-    let ended = wait_until("its end", || operator.child.try_wait().unwrap());
+    let ended = wait_until("its end", || operator.exit_status());
     assert_eq!(ended.code(), Some(1));
     drop(operator);
-    cluster
-        .fault(ClusterFault::Start, "kube-apiserver")
-        .unwrap();
-    wait_until("the API server", || get(&cluster, &["nodes"]).map(|_| ()));
+    cluster.start_api_server();
+
     let since = Instant::now();
     let operator = Operator::start(&cluster, "a", &[]);
     for place in cluster.nodes() {
@@ -175,7 +173,7 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
     let Some(mut cluster) = cluster(1, None) else {
         return;
     };
-    let operator = Operator::start(&cluster, "a", &[]);
+    let _operator = Operator::start(&cluster, "a", &[]);
     every_3_s(&cluster);
     backup(&cluster, "own", "{schedule: '@yearly'}");
     wait_until("its CronJob", || {
@@ -282,12 +280,7 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
     cluster.expire_watches().unwrap();
     let three = two.replace(":2}", ":3}");
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", &three]);
-    let mut operator = operator;
     wait_until("the servers to follow", || {
-        // If that took too long, the operator has lost its Lease. Restart it as the kubelet would.
-        if operator.child.try_wait().unwrap().is_some() {
-            operator = Operator::start(&cluster, "a", &[]);
-        }
         args(&get(&cluster, &SET)?)
             .contains("--max-number-of-backups=3")
             .then_some(())
@@ -321,7 +314,7 @@ fn with_200_backups_and_1000_requests_it_stays_small_and_quiet() {
             .audit_events(cluster.namespace, "etcd-lifeboat-operator")
             .len()
     };
-    let pid = operator.child.id();
+    let pid = operator.pid();
     let cpu_s = || {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         let fields: Vec<_> = stat

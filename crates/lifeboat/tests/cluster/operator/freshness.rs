@@ -1,8 +1,9 @@
 //! Tests that the operator reports stale backups, with the node and the reason, when nodes and pods
 //! fail.
 
-use crate::support::cluster::{IMAGE, Operator, OperatorCluster, cluster, get, kept, stale};
+use crate::support::cluster::{IMAGE, OperatorCluster, cluster, get, kept, stale};
 use crate::support::node::{list, signal, wait_until};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;

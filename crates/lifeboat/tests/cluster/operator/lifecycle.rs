@@ -2,10 +2,11 @@
 //! coexists with OpenShift's operator.
 
 use crate::support::cluster::{
-    Operator, OperatorCluster, SET, cluster, condition, degraded, get, kept, stale,
+    OperatorCluster, SET, cluster, condition, degraded, get, kept, stale,
 };
 use crate::support::node;
 use crate::support::node::{told, wait_until};
+use crate::support::operator::Operator;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -346,14 +347,12 @@ fn the_examples_of_the_operators_help_work_as_they_are_printed(cluster: &Operato
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     for (number, line) in node::examples(&help).iter().enumerate() {
         let log = cluster.dir().join(format!("example-{number}.log"));
-        let child = Command::new("sh")
+        let mut example = Command::new("sh");
+        example
             .args(["-c", &format!("exec {line}")])
             .env("PATH", &path)
-            .env("KUBECONFIG", &cluster.kubeconfig)
-            .stderr(std::fs::File::create(&log).unwrap())
-            .spawn()
-            .unwrap();
-        let operator = Operator { child, log };
+            .env("KUBECONFIG", &cluster.kubeconfig);
+        let operator = Operator::spawn(example, log);
         wait_until(line, || {
             operator.log().contains("acquired the lease").then_some(())
         });
@@ -490,7 +489,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     let Some(mut cluster) = cluster(1, None) else {
         return;
     };
-    let mut first = Operator::start(&cluster, "first", &[]);
+    let first = Operator::start(&cluster, "first", &[]);
     wait_until("the lease", || {
         first.log().contains("acquired the lease").then_some(())
     });
@@ -500,6 +499,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     });
     assert!(!second.log().contains("acquired the lease"));
     // The standby replaces a frozen leader, which must exit without writing when it resumes.
+    first.disable_restarts();
     first.signal("-STOP");
     wait_until("the other to take over", || {
         second.log().contains("acquired the lease").then_some(())
@@ -511,7 +511,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
         (!jobs["items"].as_array()?.is_empty()).then_some(())
     });
     first.signal("-CONT");
-    let ended = wait_until("the first one's end", || first.child.try_wait().unwrap());
+    let ended = wait_until("the first one's end", || first.exit_status());
     assert_eq!(ended.code(), Some(1));
     assert!(first.log().contains("lost the lease"), "{}", first.log());
     wait_until("what was asked for", || {
@@ -521,9 +521,9 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     let jobs = get(&cluster, &["-n", cluster.namespace, "jobs"]).unwrap();
     assert_eq!(jobs["items"].as_array().unwrap().len(), 1);
     // A leader that cannot reach the API server also exits, before another can take over.
-    let mut second = second;
+    second.disable_restarts();
     cluster.fault(ClusterFault::Cut, "outside").unwrap();
-    let ended = wait_until("the second one's end", || second.child.try_wait().unwrap());
+    let ended = wait_until("the second one's end", || second.exit_status());
     assert_eq!(ended.code(), Some(1));
     assert!(
         second.log().contains("renewal failed for 10s"),
@@ -532,12 +532,12 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     );
     cluster.fault(ClusterFault::Heal, "outside").unwrap();
     // On SIGTERM the leader releases the Lease, so that the next one need not wait.
-    let mut third = Operator::start(&cluster, "third", &[]);
+    let third = Operator::start(&cluster, "third", &[]);
     third.wait_for("acquired the lease");
     let fourth = Operator::start(&cluster, "fourth", &[]);
     fourth.wait_for("started as");
     third.signal("-TERM");
-    let ended = wait_until("the third one's end", || third.child.try_wait().unwrap());
+    let ended = wait_until("the third one's end", || third.exit_status());
     assert_eq!(ended.code(), Some(0));
     assert!(
         third.log().contains("released the lease"),

@@ -5,9 +5,10 @@
 
 use crate::support::cluster;
 use crate::support::cluster::{
-    IMAGE, METRICS, Operator, OperatorCluster, SHARED_MACHINE, get, manifests, pass_on,
+    IMAGE, METRICS, OperatorCluster, SHARED_MACHINE, get, manifests, pass_on,
 };
 use crate::support::node::{http_get, wait_until};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
@@ -182,16 +183,10 @@ fn operator_reports_and_survives_packet_loss_at_startup() {
     };
     let pod = network_of_pod(&mut cluster);
     set_rules(&pod, &losing("oif eth0"));
-    let mut operator = start_in(&pod, &cluster);
+    let operator = start_in(&pod, &cluster);
     operator.wait_for("the API server is not responding: GET /apis/");
     set_rules(&pod, "delete table inet lost\n");
-    wait_until("its first work", || {
-        // On a loaded machine the operator can lose its Lease. Restart it as the kubelet would.
-        if operator.child.try_wait().unwrap().is_some() {
-            operator = start_in(&pod, &cluster);
-        }
-        get(&cluster, &["backup", "default"])
-    });
+    wait_until("its first work", || get(&cluster, &["backup", "default"]));
 }
 
 #[test]
@@ -211,7 +206,7 @@ fn operator_recovers_from_silently_dropped_connections() {
         assert!(shell.args(["-c", &write]).status().unwrap().success());
     };
     use_ports("20000 29999");
-    let mut operator = start_in(&pod, &cluster);
+    let _operator = start_in(&pod, &cluster);
     wait_until("its first work", || get(&cluster, &["backup", "default"]));
     // Simulate a router that has lost its connection state: only new connections work.
     use_ports("30000 39999");
@@ -220,10 +215,6 @@ fn operator_recovers_from_silently_dropped_connections() {
         "apiVersion: lifeboat.etcd.io/v1alpha1\nkind: Backup\nmetadata: {name: own}\nspec: {etcd: {schedule: '@yearly'}}\n",
     );
     wait_until("its CronJob", || {
-        // If the operator has lost its Lease, restart it as the kubelet would.
-        if operator.child.try_wait().unwrap().is_some() {
-            operator = start_in(&pod, &cluster);
-        }
         get(&cluster, &["-n", cluster.namespace, "cronjob", "own"])
     });
 }

@@ -2,8 +2,9 @@
 //! store.
 #![cfg(feature = "offsite")]
 
-use crate::support::cluster::{Operator, OperatorCluster, annotate, cluster, edit, get};
+use crate::support::cluster::{OperatorCluster, annotate, cluster, edit, get};
 use crate::support::node::{command, lifeboat, log_file, text, told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use test_support::object_stores::{BUCKET, TestS3Server};
 

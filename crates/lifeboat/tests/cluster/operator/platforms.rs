@@ -3,8 +3,9 @@
 //! Each node has the platform's files with their real owners, and the platform's `Node` object.
 
 use crate::support::cluster;
-use crate::support::cluster::{Operator, OperatorCluster, annotate, edit, pass_on};
+use crate::support::cluster::{OperatorCluster, annotate, edit, pass_on};
 use crate::support::node::{command, fill_with_noise, told, wait_until};
+use crate::support::operator::Operator;
 use rstest::rstest;
 use serde_json::{Value, json};
 use std::path::Path;

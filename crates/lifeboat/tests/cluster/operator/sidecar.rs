@@ -2,11 +2,10 @@
 //!
 //! The sidecar runs as a plain process here. The tests on real nodes cover the static pod.
 
-use crate::support::cluster::{
-    Operator, OperatorCluster, SET, annotate, cluster, condition, edit, get,
-};
+use crate::support::cluster::{OperatorCluster, SET, annotate, cluster, condition, edit, get};
 use crate::support::node;
 use crate::support::node::{list, log_file, newest, text, told, wait_until, wait_until_stable};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -179,9 +178,7 @@ fn sidecar_follows_edits_and_survives_an_api_server_outage() {
     wait_until("newer backups", || {
         (newest(&repository) != before).then_some(())
     });
-    cluster
-        .fault(ClusterFault::Start, "kube-apiserver")
-        .unwrap();
+    cluster.start_api_server();
 
     // Deleting the Backup opts out.
     wait_until("its end", || {

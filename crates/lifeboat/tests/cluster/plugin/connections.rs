@@ -6,8 +6,9 @@
 use super::proxies::{Kind, Proxy, USERINFO};
 use crate::plugin::kubeconfigs;
 use crate::plugin::kubeconfigs::{CLUSTER, Case, Expected};
-use crate::support::cluster::{Operator, OperatorCluster, cluster_of_images, installed, kept};
+use crate::support::cluster::{OperatorCluster, cluster_of_images, installed, kept};
 use crate::support::node::{told, wait_until};
+use crate::support::operator::Operator;
 use base64::Engine;
 use serde_json::json;
 use std::net::SocketAddr;

@@ -9,9 +9,10 @@ mod unreliable_link;
 mod upgrade_check;
 mod windows;
 
-use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat, stale};
+use crate::support::cluster::{OperatorCluster, cluster, get, kubectl_lifeboat, stale};
 use crate::support::node;
 use crate::support::node::{examples, list, told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::Value;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -1,10 +1,11 @@
 //! Tests that `space` makes a full etcd accept writes again, both through the plugin and on a node.
 
 use crate::support::cluster::{
-    Operator, OperatorCluster, get, kubectl_lifeboat, kubectl_lifeboat_as, small_cluster,
+    OperatorCluster, get, kubectl_lifeboat, kubectl_lifeboat_as, small_cluster,
 };
 use crate::support::manual::page;
 use crate::support::node::{command, text, told, wait_until};
+use crate::support::operator::Operator;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::Request;
 use repository::directory::Repository;

@@ -1,9 +1,10 @@
 //! Tests that `upgrade-check` finds upgrade blockers on a real API server, and that the commands
 //! that it prints fix them.
 
-use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat};
+use crate::support::cluster::{OperatorCluster, cluster, get, kubectl_lifeboat};
 use crate::support::manual::{blocks, page};
 use crate::support::node::{told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use std::process::Command;
 

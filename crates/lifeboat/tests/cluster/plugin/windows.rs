@@ -1,7 +1,8 @@
 //! Tests the Windows plugin under Wine. `cargo xtask wine` builds it and runs these tests.
 
-use crate::support::cluster::{Operator, cluster, get, kubectl_lifeboat};
+use crate::support::cluster::{cluster, get, kubectl_lifeboat};
 use crate::support::node::{lifeboat, names, told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -7,10 +7,11 @@ use super::command_line::{PLUGIN, command};
 use super::manifests::{crds, manifests};
 use super::merge;
 use crate::support::cluster::{
-    OTHER_IMAGE, Operator, OperatorCluster, SHARED_MACHINE, bare_cluster, get, other_program,
+    OTHER_IMAGE, OperatorCluster, SHARED_MACHINE, bare_cluster, get, other_program,
 };
 use crate::support::full_etcd;
 use crate::support::node::{BackupServerProcess, log_file, text, told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -120,9 +121,7 @@ impl Scenario {
             "--image {OTHER_IMAGE} --identity a {}",
             SHARED_MACHINE.join(" ")
         );
-        let mut command = self.command(&format!("operator {flags}"));
-        let child = command.stderr(log_file(&log)).spawn().unwrap();
-        let operator = Operator { child, log };
+        let operator = Operator::spawn(self.command(&format!("operator {flags}")), log);
         wait_until("a backup", || {
             self.run("status").status.success().then_some(())
         });

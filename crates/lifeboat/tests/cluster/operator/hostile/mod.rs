@@ -3,11 +3,10 @@
 
 mod pod_policy;
 
-use crate::support::cluster::{
-    Operator, OperatorCluster, SET, cluster, condition, get, kept, stale,
-};
+use crate::support::cluster::{OperatorCluster, SET, cluster, condition, get, kept, stale};
 use crate::support::node;
 use crate::support::node::{told, wait_until};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Output;
@@ -45,10 +44,11 @@ fn operator_tolerates_an_unparsable_node_and_a_late_api_server() {
     let _ = cluster.kubectl_ok(&["patch", "node", "node-2", "--type=json", "-p", patch]);
     // Without an API server, the operator retries instead of exiting.
     cluster.fault(ClusterFault::Cut, "outside").unwrap();
-    let mut operator = Operator::start(&cluster, "a", &[]);
+    let operator = Operator::start(&cluster, "a", &[]);
+    operator.disable_restarts();
     operator.wait_for("metrics on http://");
     operator.wait_for("; retrying");
-    assert!(operator.child.try_wait().unwrap().is_none(), "it has ended");
+    assert!(operator.exit_status().is_none(), "it has ended");
     cluster.fault(ClusterFault::Heal, "outside").unwrap();
     all_well(&cluster);
     wait_until("its readiness", || {

@@ -1,9 +1,10 @@
 //! Tests that the admission policy lets the operator create its own pods and no others.
 
 use crate::support::cluster::{
-    IMAGE, Operator, OperatorCluster, bare_cluster, get, local_volumes, manifests, other_program,
+    IMAGE, OperatorCluster, bare_cluster, get, local_volumes, manifests, other_program,
 };
 use crate::support::node::wait_until;
+use crate::support::operator::Operator;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{
     Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams,

@@ -3,9 +3,10 @@
 
 use crate::operator::upstream_api::run_as_admin;
 use crate::support::cluster::{
-    IMAGE, Operator, OperatorCluster, bare_cluster, cluster, get, kept, kubectl_lifeboat, manifests,
+    IMAGE, OperatorCluster, bare_cluster, cluster, get, kept, kubectl_lifeboat, manifests,
 };
 use crate::support::node::{told, wait_until};
+use crate::support::operator::Operator;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::crds;
 use rstest::rstest;
@@ -263,7 +264,7 @@ fn the_settings_outlive_the_crd_of_backup_and_a_restart(
         return;
     };
     create_legacy_objects(&cluster);
-    let mut operator = Operator::start(&cluster, "a", &[]);
+    let operator = Operator::start(&cluster, "a", &[]);
     assert_settings_in_effect(&cluster, LEGACY);
     wait_until("the saved settings", || {
         let map = [
@@ -281,7 +282,7 @@ fn the_settings_outlive_the_crd_of_backup_and_a_restart(
         let other = crd("config.openshift.io/v1alpha1", "Backup", schema);
         succeeds(send(&cluster, &["create"], &other));
     }
-    let ended = wait_until("its end", || operator.child.try_wait().unwrap());
+    let ended = wait_until("its end", || operator.exit_status());
     assert_eq!(ended.code(), Some(1));
     let _operator = Operator::start(&cluster, "a", &[]);
     assert_settings_in_effect(&cluster, OWN);

@@ -5,10 +5,11 @@
 mod legacy_groups;
 
 use crate::support::cluster::{
-    IDLE_PERIOD, Operator, OperatorCluster, cluster, condition, degraded, get, kept,
+    IDLE_PERIOD, OperatorCluster, cluster, condition, degraded, get, kept,
 };
 use crate::support::node;
 use crate::support::node::{told, wait_until, wait_until_stable};
+use crate::support::operator::Operator;
 use serde_json::{Value, json};
 use test_support::kubernetes::crd::crd;
 
@@ -60,7 +61,7 @@ fn incompatible_etcdbackup_crd_falls_back_to_jobs() {
         return;
     };
     cluster.apply(&etcd_backup());
-    let mut operator = Operator::start(&cluster, "a", &[]);
+    let operator = Operator::start(&cluster, "a", &[]);
     wait_until("backups of each node", || {
         get(&cluster, &["backup", "default"])?;
         let patch = r#"{"spec":{"etcd":{"schedule":"@yearly"}}}"#;
@@ -160,7 +161,7 @@ fn incompatible_etcdbackup_crd_falls_back_to_jobs() {
 
     // Once the foreign CRD is deleted, the operator restarts and the condition clears.
     let _ = cluster.kubectl_ok(&["delete", "crd", "etcdbackups.operator.openshift.io"]);
-    let ended = wait_until("its end", || operator.child.try_wait().unwrap());
+    let ended = wait_until("its end", || operator.exit_status());
     assert_eq!(ended.code(), Some(1));
     let _operator = Operator::start(&cluster, "b", &[]);
     wait_until("the end of the condition", || {
