@@ -52,8 +52,6 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         println!("\nquick tests passed in {} s", start.elapsed().as_secs());
         return report_skipped(&skipped(&skips)?, false);
     }
-    run_command(cargo().args(["fmt", "--all", "--check"]))?;
-    deny()?;
     lint_web_ui()?;
     // Later steps reuse this build. Selecting fewer packages would change features and rebuild.
     run_command(cargo().args(["build", "--workspace", "--all-targets", "--quiet"]))?;
@@ -90,6 +88,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 fn run_tests(mut tests: Command, skips: &tempfile::NamedTempFile) -> Result<()> {
+    // etcd and its tools are short-lived in tests, so trade memory for less garbage collection.
+    tests.env("GOGC", "400");
     run_command(tests.env(SKIPS_FILE, skips.path()))
 }
 
@@ -138,6 +138,8 @@ const DENY_WARNINGS: [&str; 4] = ["--quiet", "--", "-D", "warnings"];
 const CLIPPY_NODE_ONLY: [&str; 4] = ["clippy", "-p", "lifeboat", "--no-default-features"];
 
 fn lint() -> Result<()> {
+    run_command(cargo().args(["fmt", "--all", "--check"]))?;
+    deny()?;
     let all = ["clippy", "--workspace", "--all-targets"];
     run_command(cargo().args(all).args(DENY_WARNINGS))?;
     // This checks cheaply that a release can be built for the other architecture.

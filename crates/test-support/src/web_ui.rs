@@ -66,6 +66,7 @@ impl RunningUi {
     pub fn wait_for(&self, path: &str, text: &str) -> String {
         let deadline = Instant::now() + scaled_timeout(Duration::from_secs(300));
         loop {
+            let start = Instant::now();
             let page = self.get(path);
             if page.contains(text) && !page.contains("data-partial") {
                 return page;
@@ -74,7 +75,8 @@ impl RunningUi {
                 Instant::now() < deadline,
                 "{path} does not show {text:?}: {page}"
             );
-            std::thread::sleep(Duration::from_millis(200));
+            // Leave the CPU to the indexer.
+            std::thread::sleep(Duration::from_millis(200).max(start.elapsed() * 4));
         }
     }
 }

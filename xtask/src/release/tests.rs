@@ -341,7 +341,11 @@ print([message.validation_message for message in validate_full_spdx_document(par
 
 #[test]
 fn bills_of_materials_are_valid() {
-    let libraries = ["-c", "import cyclonedx, jsonschema, spdx_tools"];
+    let libraries = [
+        "-c",
+        "from importlib.util import find_spec; \
+         assert all(map(find_spec, ['cyclonedx', 'jsonschema', 'spdx_tools']))",
+    ];
     if output(Command::new("python3").args(libraries)).is_err() {
         test_support::requirement::skip(
             "no validators: run `pip install 'cyclonedx-python-lib[json-validation]' spdx-tools`",

@@ -441,7 +441,12 @@ fn both_byte_orders_and_all_page_sizes_are_read() {
 
 fn trees() -> impl Strategy<Value = (BTreeMap<Vec<u8>, Vec<u8>>, usize, bool)> {
     let key = proptest::collection::vec(any::<u8>(), 1..40);
-    let value = proptest::collection::vec(any::<u8>(), 0..3000);
+    // One strategy for each byte would take most of the test's time.
+    let value = (0..3000usize).prop_perturb(|length, mut random| {
+        let mut bytes = vec![0; length];
+        random.fill_bytes(&mut bytes);
+        bytes
+    });
     (
         proptest::collection::btree_map(key, value, 0..80),
         2..40usize,
