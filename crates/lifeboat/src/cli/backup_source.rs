@@ -197,12 +197,20 @@ impl SourceArgs {
         let log = ChangeLog::inside(&backup);
         let coverage = log.dir().exists().then(|| log.coverage()).transpose()?;
         let Some(coverage) = coverage.flatten() else {
-            as_url(text, changes)?;
+            if changes == Changes::Newest {
+                return Err(usage_error(
+                    "--newest requires an off-site URL or a backup with a .changes directory",
+                ));
+            }
             return Ok((source, None));
         };
         let is_wanted = !matches!(changes, Changes::None | Changes::Mention);
         let until = text::display::format_local(coverage.until);
-        let verb = if is_wanted { "using" } else { "not using" };
+        let verb = if is_wanted {
+            "using"
+        } else {
+            "pass --at or --at-revision to use"
+        };
         output::note(&format!(
             "{verb} the changes downloaded with this backup, which end at {until}"
         ));

@@ -117,7 +117,14 @@ pub(crate) fn run(args: Args, program: &'static str) -> anyhow::Result<u8> {
             .is_ok_and(|entries| entries.iter().any(|entry| entry.metadata().is_some()))
     };
     if args.from.is_none() || Repository::open(&from).is_ok_and(has_backups) {
-        let backend = UiBackend::Directory(Repository::open(&from)?, options);
+        let repository = Repository::open(&from)?;
+        if let Some(backup) = repository.download_with_changes() {
+            let backup = backup.display();
+            output::note(&format!(
+                "to see the downloaded changes, open {backup} instead"
+            ));
+        }
+        let backend = UiBackend::Directory(repository, options);
         let flags = flags.option("--backup-dir", absolute(&from)?.display());
         return serve(
             runtime()?,

@@ -9,6 +9,7 @@ use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::verify_report::format_report;
 use clap::ValueEnum;
 use etcd_client::ConnectionConfig;
+use repository::change_log::ChangeLog;
 use repository::directory::DEFAULT_ROOT;
 use repository::verify::snapshot::{VerifyLevel, VerifyOptions, verify, verify_against_member};
 use std::path::PathBuf;
@@ -86,6 +87,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Json => output::json(&report)?,
         Format::Table => format_report(&report.file.display().to_string(), &report),
     });
+    if ChangeLog::inside(path).dir().exists() {
+        output::note("the changes that were downloaded with this backup were not verified");
+    }
     Ok(exit_code::success_if(report.ok))
 }
 

@@ -255,6 +255,15 @@ pub(crate) fn catch_up(
     until: Option<Timestamp>,
     warn: &WarningHandler,
 ) -> Option<String> {
+    if let Some(backup) = repository.download_with_changes() {
+        let warning = format!(
+            "warning: the changes that were downloaded with {} are not included. To read them, \
+             pass that path to --from",
+            backup.display()
+        );
+        warn(QueryWarning::Outdated(warning.clone()));
+        return Some(warning);
+    }
     let log = ChangeLog::for_repository(repository);
     let coverage = || log.coverage().ok().flatten();
     let is_covered = |until| coverage().is_some_and(|coverage| until <= coverage.until);

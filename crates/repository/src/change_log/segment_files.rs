@@ -3,6 +3,7 @@
 
 use super::error::ChangeLogError;
 use super::events::{ChangeLogEvent, Listener};
+use crate::directory::file_names::CHANGES_DIR;
 use crate::directory::{Repository, lock_file};
 use change_log::compaction::{SegmentFileInfo, split_off_replaced};
 use change_log::key_index::{KeyIndex, KeyIndexTable};
@@ -14,7 +15,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const DIR: &str = ".changes";
 const LOCK_FILE: &str = ".lock";
 pub(super) const KEY_INDEX_FILE: &str = "places";
 pub(super) const RECENT_KEY_INDEX_FILE: &str = "places.recent";
@@ -49,7 +49,7 @@ impl ChangeLog {
     #[must_use]
     pub fn inside(parent: &Path) -> Self {
         ChangeLog {
-            dir: parent.join(DIR),
+            dir: parent.join(CHANGES_DIR),
             excluded: None,
             listener: None,
         }

@@ -40,6 +40,8 @@ pub(super) fn snapshot_backup_name(file: &str) -> Option<&str> {
     file.strip_prefix("snapshot_")?.strip_suffix(".db")
 }
 
+/// The directory of the change log.
+pub(crate) const CHANGES_DIR: &str = ".changes";
 const ARCHIVE_PREFIX: &str = "static_kuberesources_";
 
 pub fn archive_file(name: &str) -> String {

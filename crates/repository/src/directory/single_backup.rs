@@ -1,7 +1,7 @@
 //! Lets queries read one backup as if it were a repository. A backup that was downloaded with its
 //! changes contains a change log, so it is a history whose only backup is itself.
 
-use super::file_names::{METADATA_FILE, snapshot_backup_name};
+use super::file_names::{CHANGES_DIR, METADATA_FILE, snapshot_backup_name};
 use super::imported_backups::LocalOrImported;
 use super::stored_backup::StoredBackup;
 use super::{Repository, RepositoryEntry, RepositoryEntryKind, RepositoryError};
@@ -30,6 +30,18 @@ impl Repository {
             is_secondary: false,
             kind: RepositoryEntryKind::Backup(Box::new(backup)),
         }])
+    }
+
+    /// Returns the newest backup that was downloaded here with its changes, unless this directory
+    /// has a change log of its own. Queries of this directory do not read those changes.
+    pub fn download_with_changes(&self) -> Option<PathBuf> {
+        if self.root().join(CHANGES_DIR).exists() {
+            return None;
+        }
+        let entries = self.entries().ok()?;
+        let backups = entries.iter().filter(|entry| entry.backup().is_some());
+        let paths = backups.map(|entry| self.root().join(&entry.name));
+        paths.filter(|path| path.join(CHANGES_DIR).exists()).max()
     }
 
     /// Returns the directory for the temporary files of queries. A backup may be on read-only media.

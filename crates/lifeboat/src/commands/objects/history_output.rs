@@ -184,6 +184,10 @@ fn describe_reset(incarnation: &str) -> String {
 /// Formats the footer that states which time range is covered.
 fn format_coverage(line: &ResultLine) -> String {
     match line {
+        ResultLine::Reach { since, until, .. } if since > until => format!(
+            "The change log ends at {}, before the requested period\n",
+            format_local(*until)
+        ),
         ResultLine::Reach {
             since,
             until,

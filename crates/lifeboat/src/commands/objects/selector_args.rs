@@ -53,7 +53,8 @@ impl ObjectSelectorArgs {
 pub(crate) struct PointInTimeArgs {
     /// Point in time to read from. Accepts values such as 1h (one hour ago), yesterday, "yesterday
     /// 22:00", "2026-12-20 22:00" or 2026-12-20T22:00:00Z. Use before-deletion for the state just
-    /// before an object was deleted [default: the most recent known state]
+    /// before an object was deleted [default: the most recent known state, or with --from, the state
+    /// in that backup]
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<String>,
     /// Point in time, given as an etcd revision

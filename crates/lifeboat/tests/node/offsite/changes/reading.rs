@@ -135,9 +135,18 @@ fn every_command_reaches_the_newest_change_or_a_point_in_time() {
         output.contains("key\nlast") && !output.contains("reset"),
         "{output}"
     );
+    let output = told(&lifeboat(&[
+        "get",
+        "--raw",
+        "key",
+        "--backup-dir",
+        text(&fetched),
+    ]));
+    assert!(output.contains("are not included"), "{output}");
     let local = ["--newest", "--dry-run", "--backup-dir", text(&fetched)];
     assert_eq!(restored(&local)["revision"], newest);
-    site.run(&format!("verify {}", text(&backup)), 0);
+    let output = site.run(&format!("verify {}", text(&backup)), 0);
+    assert!(output.contains("were not verified"), "{output}");
     site.run(&format!("restore URL --at-revision {}", newest + 1), 1);
     site.run("restore latest --newest", 2);
 
@@ -153,6 +162,8 @@ fn every_command_reaches_the_newest_change_or_a_point_in_time() {
     };
     let last = format!("--at-revision {newest}");
     assert!(restore_key(&format!("--at {:.0}", a_quiet_second()), 1).contains("history ends"));
+    let line = format!("history all -A --since 1s --from {}", text(&renamed));
+    assert!(site.run(&line, 0).contains("before the requested period"));
     restore_key(&last, 0);
     for segment in renamed.join(".changes").read_dir().unwrap() {
         std::fs::write(segment.unwrap().path(), "truncated").unwrap();
