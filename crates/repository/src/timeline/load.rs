@@ -62,7 +62,7 @@ fn verified_backups(repository: &Repository, entries: &[RepositoryEntry]) -> Vec
 }
 
 impl Timeline {
-    /// Builds the timeline for a query. A node's log reports unreadable segments as gaps, but in a
+    /// Builds the timeline for a query. Unreadable segments of a node's log are skipped, but in a
     /// download they are an error, because the download can be repeated.
     pub fn for_query(repository: &Repository) -> Result<Self, TimelineError> {
         let timeline = Self::load(repository, &repository.history_entries()?)?;
