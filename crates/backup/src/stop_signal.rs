@@ -15,7 +15,7 @@ pub const STOP_WITHIN: Duration = Duration::from_secs(4);
 ///
 /// Each command that can be the first process of a container needs one: the kernel keeps signals from such a process unless it asks for
 /// them, so without it the kubelet would wait for its whole grace period.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct StopSignal {
     flag: Arc<AtomicBool>,
     notify: Arc<Notify>,
@@ -23,10 +23,7 @@ pub struct StopSignal {
 
 impl StopSignal {
     pub fn on_signals() -> std::io::Result<Self> {
-        let stop = StopSignal {
-            flag: Arc::default(),
-            notify: Arc::default(),
-        };
+        let stop = StopSignal::default();
         let shared = stop.clone();
         os::process::on_stop_signals(move || {
             shared.flag.store(true, Ordering::Relaxed);

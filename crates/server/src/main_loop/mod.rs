@@ -52,6 +52,14 @@ pub(crate) struct MainLoop {
     pub(crate) defragment_between: Option<DefragWindow>,
 }
 
+#[derive(PartialEq, Eq)]
+enum RunEnd {
+    /// The run succeeded or gave up.
+    Finished,
+    /// The plan changed before all instances were backed up.
+    PlanChanged,
+}
+
 const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl MainLoop {
@@ -267,14 +275,17 @@ impl MainLoop {
                 return;
             }
             // A due run serves a pending request too, so that back-to-back runs cannot starve it.
-            let trigger = if requests.borrow_and_update().has_changed() {
+            let is_requested = requests.borrow_and_update().has_changed();
+            let trigger = if is_requested {
                 tracing::info!("taking an on-demand backup");
                 Trigger::Request
             } else {
                 Trigger::Schedule
             };
-            self.back_up_all_instances(&mut scheduler, trigger, keep, plan)
-                .await;
+            let run = self.back_up_all_instances(&mut scheduler, trigger, keep, plan);
+            if run.await == RunEnd::PlanChanged && is_requested {
+                requests.mark_changed();
+            }
         }
     }
 
@@ -316,12 +327,16 @@ impl MainLoop {
         trigger: Trigger,
         keep: RetentionConfig,
         plan: &watch::Receiver<BackupPlan>,
-    ) {
+    ) -> RunEnd {
         let others = self
             .back_up_main_instance(scheduler, trigger, keep, plan)
             .await;
-        let Some(others) = others.filter(|_| !plan.has_changed().unwrap_or(false)) else {
-            return;
+        let is_complete = others.as_ref().is_some_and(Vec::is_empty);
+        if !is_complete && plan.has_changed().unwrap_or(false) {
+            return RunEnd::PlanChanged;
+        }
+        let Some(others) = others else {
+            return RunEnd::Finished;
         };
         let names = others
             .iter()
@@ -330,6 +345,7 @@ impl MainLoop {
         for settings in others {
             self.back_up_additional_instance(settings, keep).await;
         }
+        RunEnd::Finished
     }
 
     /// Backs up an additional etcd instance into its own repository. A failure is not retried until
@@ -587,3 +603,6 @@ impl MainLoop {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;
