@@ -3,7 +3,8 @@
 use super::error::StateViewError;
 use super::on_disk_key_set::{OnDiskKeySet, OnDiskKeySetBuilder};
 use crate::source_selection::RequestedPoint;
-use change_log::{IncarnationId, LogHistory, LogRecordKind};
+use crate::view::MAX_OPEN_ATTEMPTS;
+use change_log::{IncarnationId, LogHistory, LogRecordKind, SegmentName};
 use disk::scratch_file::ScratchDir;
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::{is_terminating, written_at};
@@ -74,6 +75,8 @@ impl LogSpan {
 pub struct ChangeHistory {
     /// Oldest first.
     spans: Vec<LogSpan>,
+    /// The segments by incarnation, including the unreadable ones that `spans` lacks.
+    listed: Vec<(usize, Vec<SegmentName>)>,
     timeline: Timeline,
     scratch: ScratchDir,
 }
@@ -89,24 +92,48 @@ pub struct HistoryGap {
 
 impl ChangeHistory {
     pub fn open(repository: &Repository) -> Result<Self, StateViewError> {
+        let mut history = Self::open_once(repository)?;
+        for _ in 1..MAX_OPEN_ATTEMPTS {
+            if history.readable_segments().count() == history.listed_segments().count() {
+                break;
+            }
+            // A merge may have replaced a segment since it was listed.
+            let listed = std::mem::take(&mut history.listed);
+            drop(history);
+            history = Self::open_once(repository)?;
+            if history.listed == listed {
+                break;
+            }
+        }
+        Ok(history)
+    }
+
+    fn open_once(repository: &Repository) -> Result<Self, StateViewError> {
         let timeline = Timeline::for_query(repository)?;
         let incarnations: BTreeMap<_, _> = timeline.incarnations().into_iter().collect();
-        let spans = timeline
-            .log_chunks()
-            .into_iter()
-            .filter_map(|(incarnation, names)| {
-                Some(LogSpan {
-                    incarnation: names.first()?.incarnation,
-                    timeline_index: incarnation,
-                    details: incarnations.get(&incarnation).cloned(),
-                    history: timeline.load_history(&names),
-                })
-            });
+        let listed = timeline.log_chunks();
+        let spans = listed.iter().filter_map(|(incarnation, names)| {
+            Some(LogSpan {
+                incarnation: names.first()?.incarnation,
+                timeline_index: *incarnation,
+                details: incarnations.get(incarnation).cloned(),
+                history: timeline.load_history(names),
+            })
+        });
         Ok(ChangeHistory {
             spans: spans.filter(|span| span.time_range().is_some()).collect(),
+            listed,
             timeline,
             scratch: ScratchDir::new(&repository.scratch_dir()),
         })
+    }
+
+    fn listed_segments(&self) -> impl Iterator<Item = &SegmentName> {
+        self.listed.iter().flat_map(|(_, names)| names)
+    }
+
+    fn readable_segments(&self) -> impl Iterator<Item = &SegmentName> {
+        self.spans.iter().flat_map(|span| span.history.segments())
     }
 
     /// Returns the directory for results that do not fit in memory.
@@ -130,6 +157,7 @@ impl ChangeHistory {
         let span = self.spans.iter().rfind(has_started).or(self.spans.first());
         if let Some(incarnation) = span.map(|span| span.timeline_index) {
             self.spans.retain(|span| span.timeline_index == incarnation);
+            self.listed.retain(|(index, _)| *index == incarnation);
         }
         self
     }
@@ -155,7 +183,28 @@ impl ChangeHistory {
                 ended: span.details.clone().filter(|_| is_last),
             })
         });
-        within.chain(between).collect()
+        within
+            .chain(between)
+            .chain(self.unreadable_ends())
+            .collect()
+    }
+
+    /// Returns the gaps that unreadable segments leave at the start and at the end of the log.
+    fn unreadable_ends(&self) -> Vec<HistoryGap> {
+        let gap = |from, to| HistoryGap {
+            from,
+            to,
+            ended: None,
+        };
+        let Some((first, last)) = first_and_last(self.listed_segments()) else {
+            return Vec::new();
+        };
+        let Some((oldest, newest)) = first_and_last(self.readable_segments()) else {
+            return vec![gap(first.since, last.until)];
+        };
+        let leading = (first != oldest).then(|| gap(first.since, oldest.since));
+        let trailing = (last != newest).then(|| gap(newest.until, last.until));
+        leading.into_iter().chain(trailing).collect()
     }
 
     /// Visits the changes to keys under `prefix`, ordered by incarnation, key and revision.
@@ -246,6 +295,11 @@ impl ChangeHistory {
     pub(super) fn newest_first(&self) -> impl Iterator<Item = &LogSpan> {
         self.spans.iter().rev()
     }
+}
+
+fn first_and_last<T: Copy>(mut items: impl Iterator<Item = T>) -> Option<(T, T)> {
+    let first = items.next()?;
+    Some((first, items.last().unwrap_or(first)))
 }
 
 /// Returns an identity for a change that is the same in every incarnation. Identities sort by key

@@ -69,8 +69,8 @@ pub struct StateUncertainty {
 }
 
 const MAX_LISTED_KEYS: usize = 10;
-/// How often to try opening a view while the set of backups changes.
-const MAX_OPEN_ATTEMPTS: u32 = 10;
+/// How often to try opening a view while the set of backups or segments changes.
+pub(crate) const MAX_OPEN_ATTEMPTS: u32 = 10;
 
 impl StateUncertainty {
     fn add(&mut self, key: &[u8]) {

@@ -5,7 +5,7 @@ use crate::support::node::restore::{read_log_of, restored, revision};
 use crate::support::node::{backup_once, names, text, told};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
-use state_view::{KeyScope, RequestedPoint, StateUncertainty, StateView};
+use state_view::{ChangeHistory, KeyScope, RequestedPoint, StateUncertainty, StateView};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -302,4 +302,44 @@ fn corrupt_newest_backup_does_not_hide_earlier_revisions() {
     let places = ["--backup-path", text(&root), "--data-dir", text(&data_dir)];
     let restored = restored(&[&["latest", &moment], &places[..]].concat());
     assert_eq!(restored["revision"], story.moment);
+}
+
+#[test]
+fn unreadable_segments_are_reported_as_gaps_wherever_they_are() {
+    let Some(mut story) = GapScenario::begin(None) else {
+        return;
+    };
+    story.delete();
+    story.read_log();
+    let repository = Repository::open(&story.repository()).unwrap();
+    let listed = story.log.list_segments().unwrap();
+    let segments: Vec<_> = listed
+        .iter()
+        .map(|segment| {
+            let path = story.log.dir().join(segment.name.to_string());
+            (segment.name, std::fs::read(&path).unwrap(), path)
+        })
+        .collect();
+    assert_eq!(segments.len(), 3);
+
+    for subset in 0..1 << segments.len() {
+        let is_truncated = |index: usize| subset >> index & 1 == 1;
+        for (index, (_, bytes, path)) in segments.iter().enumerate() {
+            let length = if is_truncated(index) { 10 } else { bytes.len() };
+            std::fs::remove_file(path).unwrap();
+            std::fs::write(path, &bytes[..length]).unwrap();
+        }
+        let gaps = ChangeHistory::open(&repository).unwrap().gaps();
+        assert_eq!(gaps.is_empty(), subset == 0, "{subset:03b}: {gaps:?}");
+        for (index, (name, ..)) in segments.iter().enumerate() {
+            let covering = gaps
+                .iter()
+                .filter(|gap| gap.from <= name.since && name.until <= gap.to);
+            // The first segment is an instant, which an adjacent gap also includes.
+            if is_truncated(index) || name.since < name.until {
+                let expected = usize::from(is_truncated(index));
+                assert_eq!(covering.count(), expected, "{subset:03b}: {name}: {gaps:?}");
+            }
+        }
+    }
 }
