@@ -216,7 +216,7 @@ impl KeyLog {
         catch_up(&repository, None, warn);
         let changes = ChangeHistory::open(&repository)?;
         let (first, last) = changes
-            .time_range()
+            .time_range_with_gaps()
             .ok_or_else(|| QueryError::NoChangeLog(root.into()))?;
         let (mut sorter, mut failure) = (ExternalSorter::keep_all(changes.scratch()), Ok(()));
         changes.for_each_change(&keys.start, (since, Timestamp::MAX), &mut |change| {

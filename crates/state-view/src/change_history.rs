@@ -148,14 +148,21 @@ impl ChangeHistory {
         Some((since, until))
     }
 
+    /// Like [`time_range`](Self::time_range), but includes unreadable segments at either end. The
+    /// caller must also report the [`gaps`](Self::gaps).
+    pub fn time_range_with_gaps(&self) -> Option<(Timestamp, Timestamp)> {
+        let (first, last) = first_and_last(self.listed_segments())?;
+        Some((first.since, last.until))
+    }
+
     /// Keeps only the incarnation that was running at `time`. Changes cannot be used to compare
     /// states across incarnations.
     #[must_use]
     pub fn limit_to_incarnation_at(mut self, time: Timestamp) -> Self {
         let has_started =
-            |span: &&LogSpan| span.time_range().is_some_and(|(since, _)| since <= time);
-        let span = self.spans.iter().rfind(has_started).or(self.spans.first());
-        if let Some(incarnation) = span.map(|span| span.timeline_index) {
+            |names: &[SegmentName]| names.first().is_some_and(|name| name.since <= time);
+        let running = self.listed.iter().rfind(|(_, names)| has_started(names));
+        if let Some(&(incarnation, _)) = running.or(self.listed.first()) {
             self.spans.retain(|span| span.timeline_index == incarnation);
             self.listed.retain(|(index, _)| *index == incarnation);
         }

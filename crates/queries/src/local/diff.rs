@@ -57,7 +57,7 @@ pub(super) fn read(
     let since = query.since.unwrap_or(Timestamp::MIN);
     let until = query.until.unwrap_or(Timestamp::MAX);
     let log = VersionReader::open(source, &query.objects)?.for_incarnation_at(until);
-    let (gaps, mut coverage) = log.coverage(since);
+    let (gaps, mut coverage) = log.coverage(since, until);
     if gaps.into_iter().try_for_each(&mut *sink).is_break() {
         return Ok(());
     }

@@ -48,7 +48,7 @@ pub(super) fn read(
         ));
         Ok(ControlFlow::Continue(()))
     })?;
-    let (gaps, mut coverage) = log.coverage(since);
+    let (gaps, mut coverage) = log.coverage(since, Timestamp::MAX);
     if let ResultLine::Reach { left_out, .. } = &mut coverage {
         *left_out = newest.omitted_count();
     }

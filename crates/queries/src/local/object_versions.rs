@@ -37,7 +37,9 @@ impl<'s> VersionReader<'s> {
         let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
         source.catch_up(None);
         let changes = ChangeHistory::open(repository)?;
-        let time_range = changes.time_range().ok_or(QueryError::EmptyChangeLog)?;
+        let time_range = changes
+            .time_range_with_gaps()
+            .ok_or(QueryError::EmptyChangeLog)?;
         Ok(VersionReader {
             selection: source.selection(objects, RequestedPoint::Newest)?,
             selector: objects.selector.clone(),
@@ -51,7 +53,10 @@ impl<'s> VersionReader<'s> {
     /// Restricts the history to the incarnation that was current at `time`.
     pub(super) fn for_incarnation_at(mut self, time: Timestamp) -> Self {
         self.changes = self.changes.limit_to_incarnation_at(time);
-        self.time_range = self.changes.time_range().unwrap_or(self.time_range);
+        self.time_range = self
+            .changes
+            .time_range_with_gaps()
+            .unwrap_or(self.time_range);
         self
     }
 
@@ -97,11 +102,15 @@ impl<'s> VersionReader<'s> {
         selector.is_none_or(|selector| states.any(|state| selector.selects(&state.object)))
     }
 
-    /// Returns the gaps after `since`, and the period that the change log covers.
-    pub(super) fn coverage(&self, since: Timestamp) -> (Vec<ResultLine>, ResultLine) {
+    /// Returns the gaps between `since` and `until`, and the period that the change log covers.
+    pub(super) fn coverage(
+        &self,
+        since: Timestamp,
+        until: Timestamp,
+    ) -> (Vec<ResultLine>, ResultLine) {
         let gaps = self.changes.gaps().into_iter();
         let gaps = gaps
-            .filter(|gap| gap.to > since)
+            .filter(|gap| gap.to > since && gap.from < until)
             .map(|gap| ResultLine::Gap {
                 from: gap.from,
                 to: gap.to,

@@ -127,7 +127,8 @@ fn covered_periods(history: &[ResultLine]) -> Vec<CoveredPeriod> {
     gaps.sort();
     let mut covered = Vec::new();
     for (from, to) in gaps {
-        if since < from {
+        // An empty period preserves a gap at the start of the log.
+        if since <= from {
             covered.push((since, from));
         }
         since = since.max(to);
@@ -245,6 +246,13 @@ mod tests {
         ];
         assert_eq!(shown(&periods), expected);
         assert_eq!(shown(&merge(vec![first.clone()], 100)), shown(&first));
+        let at_both_ends = vec![gap(90, 100), gap(10, 20), coverage(10, 100)];
+        assert_eq!(
+            shown(&merge(vec![at_both_ends.clone()], 100)),
+            shown(&at_both_ends)
+        );
+        let filled = merge(vec![at_both_ends, vec![coverage(10, 100)]], 100);
+        assert_eq!(shown(&filled), ["reach 10-100"]);
         let newest = shown(&merge(vec![first], 1));
         assert_eq!(newest[0], "90 92 changed, from an unknown state");
         assert_eq!(newest.last().unwrap(), "reach 10-100 without 1");

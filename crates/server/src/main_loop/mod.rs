@@ -54,7 +54,7 @@ pub(crate) struct MainLoop {
 
 #[derive(PartialEq, Eq)]
 enum RunEnd {
-    /// The run succeeded or gave up.
+    /// The run succeeded, gave up or yielded to a server in a pod.
     Finished,
     /// The plan changed before all instances were backed up.
     PlanChanged,

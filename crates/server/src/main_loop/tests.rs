@@ -8,6 +8,7 @@ use policy::retention::rules::RetentionLimit;
 use policy::schedule::cron::Schedule;
 use test_support::etcd_binaries::require_default;
 use test_support::etcd_server::TestEtcd;
+use test_support::requirement::scaled_timeout;
 
 fn main_loop(etcd: &TestEtcd) -> MainLoop {
     let config = StaticConfig {
@@ -62,7 +63,7 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let timeout = tokio::time::timeout(Duration::from_secs(120), poll);
+    let timeout = tokio::time::timeout(scaled_timeout(Duration::from_secs(120)), poll);
     timeout.await.expect(what);
 }
 

@@ -331,6 +331,12 @@ fn unreadable_segments_are_reported_as_gaps_wherever_they_are() {
         }
         let gaps = ChangeHistory::open(&repository).unwrap().gaps();
         assert_eq!(gaps.is_empty(), subset == 0, "{subset:03b}: {gaps:?}");
+        let root = text(repository.root());
+        let since = "--since=2020-01-01T00:00:00Z";
+        let output = node::lifeboat(&["history", "secrets", "-A", since, "--backup-path", root]);
+        let printed = told(&output);
+        let reports_gap = printed.contains("gap in the change log");
+        assert_eq!(reports_gap, subset != 0, "{subset:03b}: {printed}");
         for (index, (name, ..)) in segments.iter().enumerate() {
             let covering = gaps
                 .iter()
