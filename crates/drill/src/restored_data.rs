@@ -93,6 +93,7 @@ impl ScratchRestore<'_> {
             etcd_version: self.etcd_version,
             skip_hash_check: false,
             allow_corrupt_alarm: false,
+            replaces_parent: false,
             revision_sources: ObservedRevisionSources::default(),
         };
         let plan = plan_restore(&settings, &[PEER_URL.into()], Timestamp::now())?;

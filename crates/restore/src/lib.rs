@@ -42,9 +42,9 @@ pub use diff::{
 pub use error::RestoreError;
 pub use metadata_and_cleanup::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use plan::{RestorePlan, SourceCheckOptions, plan_restore};
+pub use point_in_time::caveats::point_in_time_caveats;
 pub use point_in_time::recovery_window::RestorableRange;
 pub use point_in_time::resolve_target::{resolve_recovery_point, restorable_ranges};
-pub use point_in_time::roll_database::point_in_time_caveats;
 pub use read_objects::{
     cluster_uid, read_stored_value, read_stored_values, read_volume_attachments,
 };

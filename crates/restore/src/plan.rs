@@ -163,6 +163,7 @@ pub fn plan_restore(
     }
     let mut source = RestoreSource::open(&settings.source)?;
     source.point.clone_from(&settings.point);
+    source.replaces_parent = settings.replaces_parent;
     metadata_and_cleanup::check_empty(&settings.data_dir, settings.wal_dir.as_deref())?;
     let (info, etcd_version) = SourceCheckOptions::from_settings(&settings).check(&source)?;
     let mut target = choose_bump_target(settings.bump, &info, &settings.revision_sources, now)?;

@@ -33,6 +33,8 @@ pub struct RestoreSettings {
     /// Whether to accept a database with a CORRUPT alarm.
     pub allow_corrupt_alarm: bool,
     pub revision_sources: ObservedRevisionSources,
+    /// Whether the restored cluster is meant to replace the one that was backed up.
+    pub replaces_parent: bool,
 }
 
 /// The sources that show which revisions clients may have seen.

@@ -39,6 +39,8 @@ pub struct RestoreSource {
     pub record: Option<BackupMetadata>,
     /// The recovery point, if it differs from the revision of the snapshot.
     pub point: Option<PointInTimeRevision>,
+    /// Whether the restored cluster is meant to replace the one that was backed up.
+    pub replaces_parent: bool,
     /// The contents of `blocks.b3`, if the metadata marks the backup as verified.
     pub(super) hashes: Option<Vec<u8>>,
 }
@@ -80,6 +82,7 @@ impl RestoreSource {
             trailer,
             record: backup.map(|backup| backup.record),
             point: None,
+            replaces_parent: false,
             hashes,
         })
     }

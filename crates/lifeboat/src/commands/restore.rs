@@ -100,6 +100,11 @@ pub(crate) struct Args {
     /// revision higher than any in this directory
     #[arg(long, value_name = "DIR")]
     replaces: Option<PathBuf>,
+
+    /// Record that the restored cluster replaces the one that was backed up, so that `latest`
+    /// selects its backups from now on. Implied by --replaces. Omit both for a test restore
+    #[arg(long)]
+    replaces_cluster: bool,
     /// Previous WAL directory, if it is outside the data directory given with --replaces
     #[arg(long, value_name = "DIR", requires = "replaces")]
     replaced_wal_dir: Option<PathBuf>,
@@ -172,6 +177,7 @@ struct RestoreResult {
 }
 
 pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
+    args.replaces_cluster |= args.replaces.is_some();
     let bump = parse_bump(&args.bump).map_err(usage_error)?;
     let target_point = args.moment.point_in_time().map_err(usage_error)?;
     let (source, point) = args.find_source(target_point)?;
@@ -349,7 +355,8 @@ fn render_result(plan: &RestorePlan, result: &RestoreResult) -> String {
                 "--bump-to-revision",
                 plan.target.as_ref().map(|target| target.revision),
             )
-            .options("--at-revision", result.to_revision);
+            .options("--at-revision", result.to_revision)
+            .flag_if(plan.settings.replaces_parent, "--replaces-cluster");
         let same = match &result.url {
             Some(url) => format!(
                 "{} on each remaining node with your --offsite-key and these flags:",
@@ -383,6 +390,7 @@ fn write_snapshot_file(
     let bar = TerminalProgress::new();
     let mut source = restore::RestoreSource::open(&selected.path)?;
     source.point = point;
+    source.replaces_parent = args.replaces_cluster;
     // An error is ignored here because it recurs when the snapshot is written.
     let caveats = args
         .snapshot
@@ -563,6 +571,7 @@ impl Args {
             skip_hash_check: self.skip_hash_check,
             allow_corrupt_alarm: self.allow_corrupt_alarm,
             revision_sources: self.revision_sources(selected),
+            replaces_parent: self.replaces_cluster,
         };
         Ok((settings, advertised))
     }

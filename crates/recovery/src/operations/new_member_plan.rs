@@ -90,6 +90,7 @@ pub(super) fn plan_new_member(
         // A member's database has no SHA-256 trailer.
         skip_hash_check: is_raw || journal.skip_hash_check,
         allow_corrupt_alarm: journal.allow_corrupt_alarm,
+        replaces_parent: true,
         revision_sources: ObservedRevisionSources {
             repositories: chosen.repositories,
             data_dir: is_readable.then_some(old_dir),

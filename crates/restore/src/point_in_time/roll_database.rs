@@ -22,12 +22,11 @@ use repository::directory::Repository;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use text::escape::counted;
 
 /// The TTL for a lease that expired before its TTL could be recorded, at most minutes later. Such
 /// leases are short-lived: most hold API server addresses, with a 15 s TTL and a new lease every 10
 /// s. Without a lease, their keys would never expire.
-const EXPIRED_LEASE_TTL_S: i64 = 60;
+pub(super) const EXPIRED_LEASE_TTL_S: i64 = 60;
 
 /// Moves the verified copy of `source` to its recovery point and checks the entire result. Returns
 /// the reopened file and its data length, or `None` if the source has no separate recovery point.
@@ -60,11 +59,14 @@ pub(crate) fn move_to_recovery_point(
     }
 }
 
-fn not_reached(point: &PointInTimeRevision, problem: &dyn ToString) -> RestoreError {
+pub(super) fn not_reached(point: &PointInTimeRevision, problem: &dyn ToString) -> RestoreError {
     RestoreError::not_reached(point.revision)(problem.to_string())
 }
 
-fn map_changes_error(point: &PointInTimeRevision, error: RollForwardError) -> RestoreError {
+pub(super) fn map_changes_error(
+    point: &PointInTimeRevision,
+    error: RollForwardError,
+) -> RestoreError {
     match error {
         RollForwardError::Stopped => RestoreError::Interrupted,
         error => not_reached(point, &error),
@@ -72,7 +74,7 @@ fn map_changes_error(point: &PointInTimeRevision, error: RollForwardError) -> Re
 }
 
 /// Returns the changes that take `database` to `point`, and the history that they come from.
-fn changes_to(
+pub(super) fn changes_to(
     point: &PointInTimeRevision,
     database: &SourceDatabase<'_>,
     scratch_dir: &Path,
@@ -102,84 +104,6 @@ fn changes_to(
         (_, error) => map_changes_error(point, error),
     })?;
     Ok((history, changes))
-}
-
-/// Reads all changes as a restore would, without writing a database. Returns the ways in which the
-/// restored state can differ from the cluster at the recovery point, if the source has one.
-pub fn point_in_time_caveats(
-    source: &RestoreSource,
-    monitor: &dyn ProgressMonitor,
-) -> Result<Vec<String>, RestoreError> {
-    let Some(point) = &source.point else {
-        return Ok(Vec::new());
-    };
-    if uncompacted_revisions(source)?.contains(&point.revision) {
-        return Ok(vec![format!(
-            "etcd users, roles and leases are restored as they were when the snapshot was \
-             taken, not as of the recovery point. Keys whose lease is not in the snapshot \
-             will expire {EXPIRED_LEASE_TTL_S}s after the restore"
-        )]);
-    }
-    let failed = |problem: &dyn ToString| not_reached(point, problem);
-    let data = source.data();
-    let database = SourceDatabase::open(&data).map_err(|error| failed(&error))?;
-    let (history, mut changes) = changes_to(point, &database, &scratch_file::dir(), monitor)?;
-    let unreadable = |error| map_changes_error(point, error);
-    let mut new_key = None;
-    while let Some((key, stored)) = changes.next().map_err(unreadable)? {
-        let record = change_log::LogRecord::parse(key.revision, key.tombstone, stored);
-        new_key = new_key.or_else(|| unknown_key_caveat(source, &record?));
-    }
-    let mut caveats = vec![
-        "the change log does not cover etcd users and roles, so they are restored as they were \
-         when the backup was taken. The same applies to leases with no attached keys"
-            .to_string(),
-    ];
-    caveats.extend(new_key);
-    if !changes.omitted_prefixes().is_empty() {
-        caveats.push(format!(
-            "the change log excludes some prefixes ({}), so keys under them are restored as they \
-             were when the backup was taken",
-            changes.omitted_prefixes().join(", ")
-        ));
-    }
-    let logged = history.lease_ttls(changes.leases());
-    let logged = logged.map_err(|error| failed(&error))?;
-    let leases = changes.leases();
-    let unlogged = || leases.iter().filter(|id| !logged.contains_key(id));
-    let in_backup = database.lease_ttls(unlogged().copied());
-    let unknown = unlogged().count() - in_backup.map_err(|error| failed(&error))?.len();
-    if unknown > 0 {
-        caveats.push(format!(
-            "no TTL was recorded for {}. The attached keys will expire {EXPIRED_LEASE_TTL_S}s after \
-             the restore unless their leases are renewed",
-            counted(unknown, "lease")
-        ));
-    }
-    Ok(caveats)
-}
-
-/// Warns if a change is encrypted with a key that the backup's encryption configuration lacks.
-fn unknown_key_caveat(
-    source: &RestoreSource,
-    record: &change_log::LogRecord<'_>,
-) -> Option<String> {
-    let used = kubernetes_objects::stored::parse_encryption_prefix(record.value()?)?;
-    let providers = source
-        .record
-        .as_ref()?
-        .encryption
-        .iter()
-        .flat_map(|group| &group.providers);
-    let mut known = providers.flat_map(|own| own.keys.iter().chain(&own.plugin));
-    (!known.any(|name| *name == used.key)).then(|| {
-        format!(
-            "the change at revision {} is encrypted with {used}, which this backup does not \
-             contain. Unless the API server has that key, it cannot read the restored objects; \
-             use a newer backup or an earlier recovery point",
-            record.revision.main
-        )
-    })
 }
 
 /// Applies the changes up to `point` to `data`, the database in `copy`. Returns its new length.

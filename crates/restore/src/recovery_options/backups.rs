@@ -5,7 +5,7 @@ use super::cross_check::ReferenceBackup;
 use super::ranking::RecoveryOptionVerdict::{Rejected, Verified};
 use super::ranking::{RecoveryOption, RecoveryOptionSource};
 use crate::plan::SourceCheckOptions;
-use crate::point_in_time::roll_database::point_in_time_caveats;
+use crate::point_in_time::caveats::point_in_time_caveats;
 use crate::recovery_target::PointInTimeRevision;
 use crate::source::RestoreSource;
 use change_log::{LogPosition, SegmentName, covered_until};
