@@ -4,6 +4,7 @@
 //! One function decides whether backups are stale. Each caller passes its own clock's time, so
 //! stale backups are detected even if the backup server hangs.
 
+pub mod duration_parser;
 pub mod failure_reason;
 pub mod incarnation;
 pub mod metadata;
@@ -12,4 +13,5 @@ pub mod retention;
 pub mod schedule;
 pub mod scrub;
 pub mod select_latest;
+pub mod size_parser;
 pub mod time_parser;

@@ -1,6 +1,7 @@
 //! Parses the `Backup/default` annotations that choose the storage and the kind of backup server.
 
 use super::{InvalidSetting, parse_annotation, truncate};
+use policy::size_parser::{MIB, parse_size};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -128,25 +129,25 @@ fn parse_storage_class(name: &str) -> Result<String, InvalidSetting> {
     )))
 }
 
-/// Validates a volume size: an integer in Mi, Gi or Ti, and at least 100Mi.
+/// Converts a size to a Kubernetes quantity, rounding up to a whole MiB.
 fn parse_volume_size(text: &str) -> Result<String, InvalidSetting> {
     const MIN_MIB: u64 = 100;
-    let mib = [("Mi", 1), ("Gi", 1 << 10), ("Ti", 1 << 20)]
-        .into_iter()
-        .find_map(|(unit, mib)| {
-            let digits = text.strip_suffix(unit)?;
-            let is_plain = !digits.starts_with('0') && digits.bytes().all(|c| c.is_ascii_digit());
-            let number: u64 = digits.parse().ok().filter(|_| is_plain)?;
-            number.checked_mul(mib)
-        });
-    match mib {
-        Some(mib) if mib >= MIN_MIB => Ok(text.into()),
-        _ => Err(InvalidSetting(format!(
-            "{:?} is not a valid volume size: use an integer with the suffix Mi, Gi or Ti, \
-             such as {DEFAULT_VOLUME_SIZE} (minimum {MIN_MIB}Mi)",
+    let mib = parse_size(text, None).ok().map(|bytes| bytes.div_ceil(MIB));
+    let Some(mib) = mib.filter(|mib| *mib >= MIN_MIB) else {
+        return Err(InvalidSetting(format!(
+            "{:?} is not a valid volume size: use a number with a unit, such as \
+             {DEFAULT_VOLUME_SIZE} (minimum {MIN_MIB}Mi)",
             truncate(text)
-        ))),
+        )));
+    };
+    let mut quantity = format!("{mib}Mi");
+    for (unit, unit_mib) in [("Gi", 1 << 10), ("Ti", 1 << 20)] {
+        // A quantity keeps its spelling, so that existing workloads do not change.
+        if quantity != text && mib.is_multiple_of(unit_mib) {
+            quantity = format!("{}{unit}", mib / unit_mib);
+        }
     }
+    Ok(quantity)
 }
 
 /// The properties of the cluster that decide whether backup volumes are provisioned.
@@ -234,7 +235,7 @@ mod tests {
         let all = read(&[
             (STORAGE, "pvc"),
             (STORAGE_CLASS, "fast"),
-            (VOLUME_SIZE, "5Gi"),
+            (VOLUME_SIZE, "5 GiB"),
             (SERVERS, "sidecar"),
         ])
         .unwrap();
@@ -259,10 +260,10 @@ mod tests {
                 ["", "Fast", "a b", "../x", "a/b"],
                 "kubectl get storageclasses",
             ),
-            (VOLUME_SIZE, ["", "5", "5GB", "-5Gi", "0Gi"], "such as 20Gi"),
+            (VOLUME_SIZE, ["", "5", "5Gb", "-5Gi", "0Gi"], "such as 20Gi"),
             (
                 VOLUME_SIZE,
-                ["99Mi", "5.5Gi", "05Gi", " 5Gi", "99999999999999999999Ti"],
+                ["99Mi", "5,5Gi", "500m", "100MB", "99999999999999999999Ti"],
                 "minimum 100Mi",
             ),
             (

@@ -326,7 +326,8 @@ fn number(text: &str) -> Result<u32, InvalidField> {
         .map_err(|_| InvalidField(format!("{text:?} is not a valid number or name")))
 }
 
-/// Parses a Go duration, such as `1h30m` or `1.5h`.
+/// Parses a Go duration, such as `1h30m` or `1.5h`. A schedule can end up in a CronJob, so this
+/// follows Kubernetes instead of [`crate::duration_parser`].
 fn parse_go_duration(text: &str) -> Option<Duration> {
     let text = text.strip_prefix('+').unwrap_or(text);
     if text == "0" {

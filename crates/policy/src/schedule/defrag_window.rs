@@ -1,5 +1,6 @@
 //! Defines the daily maintenance window for automatic defragmentation.
 
+use crate::time_parser::parse_time_of_day;
 use jiff::civil::Time;
 use std::fmt;
 use std::str::FromStr;
@@ -25,8 +26,7 @@ pub struct ParseDefragWindowError(String);
 impl DefragWindow {
     #[must_use]
     pub fn contains(self, time: Time) -> bool {
-        let minute =
-            u16::from(time.hour().unsigned_abs()) * 60 + u16::from(time.minute().unsigned_abs());
+        let minute = minute_of_day(time);
         if self.from < self.to {
             (self.from..self.to).contains(&minute)
         } else {
@@ -35,21 +35,18 @@ impl DefragWindow {
     }
 }
 
+fn minute_of_day(time: Time) -> u16 {
+    u16::from(time.hour().unsigned_abs()) * 60 + u16::from(time.minute().unsigned_abs())
+}
+
 impl FromStr for DefragWindow {
     type Err = ParseDefragWindowError;
 
     fn from_str(text: &str) -> Result<Self, ParseDefragWindowError> {
-        let minute = |text: &str| {
-            let (hour, minute) = text.trim().split_once(':')?;
-            let is_number = |part: &str| {
-                (1..=2).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
-            };
-            if !is_number(hour) || minute.len() != 2 || !is_number(minute) {
-                return None;
-            }
-            let (hour, minute) = (hour.parse::<u16>().ok()?, minute.parse::<u16>().ok()?);
-            let total = hour * 60 + minute;
-            (minute < 60 && total <= MINUTES_PER_DAY).then_some(total)
+        let minute = |text: &str| match text.trim() {
+            "24:00" => Some(MINUTES_PER_DAY),
+            text if text.matches(':').count() == 1 => parse_time_of_day(text).map(minute_of_day),
+            _ => None,
         };
         let window = || {
             let (from, to) = text.trim().split_once(['-', '–'])?;

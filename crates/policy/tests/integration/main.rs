@@ -11,3 +11,4 @@ mod incarnations;
 mod metadata;
 mod retention;
 mod tiered_retention;
+mod user_input;

@@ -74,12 +74,10 @@ pub struct InvalidChangeInterval;
 
 /// Parses the interval of continuous off-site backup.
 pub fn parse_change_interval(text: &str) -> Result<Duration, InvalidChangeInterval> {
-    let interval = text.parse::<jiff::SignedDuration>().ok();
+    let interval = policy::duration_parser::parse_duration(text).ok();
     let interval =
         interval.filter(|own| (1..=60).contains(&own.as_secs()) && own.subsec_nanos() == 0);
-    interval
-        .map(jiff::SignedDuration::unsigned_abs)
-        .ok_or(InvalidChangeInterval)
+    interval.ok_or(InvalidChangeInterval)
 }
 
 /// Parses an upload schedule, rejecting one that never runs.

@@ -56,7 +56,7 @@ pub(crate) struct ClusterArgs {
     username: Option<String>,
     #[arg(long, hide = true)]
     password: Option<String>,
-    #[arg(long, hide = true, value_name = "DURATION", value_parser = parse_timeout)]
+    #[arg(long, hide = true, value_name = "DURATION", value_parser = policy::duration_parser::parse_duration_or_seconds)]
     request_timeout: Option<Duration>,
     // These two have no effect: there is no cache, and responses are never compressed.
     #[arg(long = "cache-dir", hide = true, value_name = "DIR")]
@@ -81,12 +81,6 @@ impl fmt::Debug for ClusterArgs {
 fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((key.into(), value.into()))
-}
-
-/// Parses a timeout. As in kubectl, a bare number means seconds.
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().map(Duration::from_secs);
-    seconds.or_else(|_| super::parse_duration(text))
 }
 
 impl ClusterArgs {

@@ -11,14 +11,19 @@ pub(crate) mod revision_bump;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod secure_metrics;
 
-use std::time::Duration;
+pub(crate) use policy::duration_parser::parse_duration;
+use policy::size_parser::{MIB, parse_size};
 
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let problem = || {
-        format!(
-            "{text:?} is not a valid duration: use a number with a unit, such as 90s, 10m or 1h"
-        )
-    };
-    let duration: jiff::SignedDuration = text.parse().map_err(|_| problem())?;
-    Duration::try_from(duration).map_err(|_| problem())
+/// Parses a size that must not be zero. A number without a unit is a multiple of `UNIT_BYTES`.
+pub(crate) fn parse_size_limit<const UNIT_BYTES: u64>(text: &str) -> anyhow::Result<u64> {
+    let bytes = parse_size(text, Some(UNIT_BYTES))?;
+    anyhow::ensure!(bytes > 0, "the size must be greater than 0");
+    Ok(bytes)
+}
+
+/// Parses a size per second, and returns bytes per second.
+pub(crate) fn parse_bandwidth(text: &str) -> anyhow::Result<u64> {
+    let bytes = parse_size(text.strip_suffix("/s").unwrap_or(text), Some(MIB))?;
+    anyhow::ensure!(bytes >= MIB, "the limit must be at least 1 MiB/s");
+    Ok(bytes)
 }

@@ -3,6 +3,7 @@
 use crate::cli::flags::etcd_connection::ConnectionArgs;
 use backup::node_discovery::NodeDiscoveryOptions;
 use policy::metadata::SnapshotSource;
+use policy::size_parser::{MIB, parse_size};
 use std::path::PathBuf;
 
 /// Flags that describe the node and its etcd.
@@ -30,11 +31,13 @@ pub(crate) struct NodeArgs {
     /// Data directory of the etcd member on this node [default: discovered from the node's files]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Read rate limit for verifying the snapshot, in MiB/s; does not apply to taking the snapshot
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Read rate limit for verifying the snapshot, in MiB/s or with a unit; does not apply to
+    /// taking the snapshot
+    #[arg(long, value_name = "SIZE", value_parser = crate::cli::flags::parse_bandwidth)]
     max_bandwidth: Option<u64>,
-    /// Minimum free space to leave on the disk, in MiB [default: 15% of the disk, up to 10 GiB]
-    #[arg(long, value_name = "MIB")]
+    /// Minimum free space to leave on the disk, in MiB or with a unit, such as 10GiB [default: 15%
+    /// of the disk, up to 10 GiB]
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_size(text, Some(MIB)))]
     min_free: Option<u64>,
     // Last, because its help heading would also apply to any flags that follow it.
     #[command(flatten)]
@@ -55,7 +58,6 @@ enum SnapshotSourceArg {
 impl NodeArgs {
     /// Converts the flags without reading the node's files.
     pub(crate) fn options(&self) -> Result<NodeDiscoveryOptions, String> {
-        let bytes = |mib: u64| mib.saturating_mul(1 << 20);
         Ok(NodeDiscoveryOptions {
             endpoints: self.endpoints.clone(),
             connection: self.connection.to_connection(String::new())?,
@@ -68,8 +70,8 @@ impl NodeArgs {
                 SnapshotSourceArg::File => Some(SnapshotSource::File),
             },
             data_dir: self.data_dir.clone(),
-            max_bytes_per_s: self.max_bandwidth.map(bytes),
-            reserve_bytes: self.min_free.map(bytes),
+            max_bytes_per_s: self.max_bandwidth,
+            reserve_bytes: self.min_free,
         })
     }
 }

@@ -39,8 +39,8 @@ pub(crate) struct OffsiteArgs {
     /// users can bypass a governance lock, but no one can bypass a compliance lock
     #[arg(long, value_name = "LOCK", default_value_t, requires = "offsite", value_parser = PossibleValuesParser::new(ObjectLockMode::ALL.map(ObjectLockMode::name)).try_map(|name| name.parse::<ObjectLockMode>()))]
     offsite_lock: ObjectLockMode,
-    /// Upload bandwidth limit, in MiB per second
-    #[arg(long, value_name = "MIB", requires = "offsite", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Upload bandwidth limit, in MiB/s or with a unit, such as 50MB/s
+    #[arg(long, value_name = "SIZE", requires = "offsite", value_parser = crate::cli::flags::parse_bandwidth)]
     offsite_max_bandwidth: Option<u64>,
     /// Directory containing off-site credentials and settings, such as a mounted Secret. Each file
     /// overrides the environment variable of the same name
@@ -74,9 +74,7 @@ impl OffsiteArgs {
             store: StoreSettings {
                 credentials: self.offsite_credentials.clone(),
                 lock: self.offsite_lock,
-                max_bytes_per_s: self
-                    .offsite_max_bandwidth
-                    .map(|mib| mib.saturating_mul(1 << 20)),
+                max_bytes_per_s: self.offsite_max_bandwidth,
             },
             keys,
             schedule: schedule.map_err(|error| format!("--offsite-schedule: {error}"))?,

@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use policy::retention::rules::RetentionLimit;
+use policy::size_parser::GIB;
 use text::shell::ShellCommand;
 
 pub(crate) const DEFAULT_MAX_BACKUPS: u64 = 15;
@@ -25,10 +26,10 @@ pub(crate) struct RetentionArgs {
     /// Number of backups to keep; requires --type RetentionNumber
     #[arg(long, alias = "maxNumberOfBackups", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     max_number_of_backups: Option<u64>,
-    /// Maximum total size of all backups, in GiB. Data shared between backups is counted once.
-    /// Requires --type RetentionSize
-    #[arg(long, alias = "maxSizeOfBackupsGb", value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..))]
-    max_size_of_backups_gb: Option<u64>,
+    /// Maximum total size of all backups, in GiB or with a unit. Data shared between backups is
+    /// counted once. Requires --type RetentionSize
+    #[arg(id = "max_size_of_backups_gb", long = "max-size-of-backups-gb", alias = "maxSizeOfBackupsGb", value_name = "SIZE", value_parser = super::parse_size_limit::<GIB>)]
+    max_size_bytes: Option<u64>,
 }
 
 impl RetentionArgs {
@@ -47,7 +48,7 @@ impl RetentionArgs {
         if self.max_number_of_backups.is_some() && kind != RetentionTypeArg::RetentionNumber {
             return misplaced("--max-number-of-backups", "RetentionNumber");
         }
-        if self.max_size_of_backups_gb.is_some() && kind != RetentionTypeArg::RetentionSize {
+        if self.max_size_bytes.is_some() && kind != RetentionTypeArg::RetentionSize {
             return misplaced("--max-size-of-backups-gb", "RetentionSize");
         }
         match kind {
@@ -55,9 +56,7 @@ impl RetentionArgs {
                 self.max_number_of_backups.unwrap_or(default_number),
             )),
             RetentionTypeArg::RetentionSize => Ok(RetentionLimit::SizeBytes(
-                self.max_size_of_backups_gb
-                    .unwrap_or(DEFAULT_MAX_SIZE_GIB)
-                    .saturating_mul(1 << 30),
+                self.max_size_bytes.unwrap_or(DEFAULT_MAX_SIZE_GIB * GIB),
             )),
             RetentionTypeArg::None => Ok(RetentionLimit::None),
         }

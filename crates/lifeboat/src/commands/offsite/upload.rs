@@ -52,8 +52,8 @@ pub(super) struct Args {
     /// can bypass a governance lock; no one can bypass a compliance lock
     #[arg(long, value_name = "LOCK", default_value_t, value_parser = PossibleValuesParser::new(ObjectLockMode::ALL.map(ObjectLockMode::name)).try_map(|name| name.parse::<ObjectLockMode>()))]
     lock: ObjectLockMode,
-    /// Upload bandwidth limit, in MiB per second
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Upload bandwidth limit, in MiB/s or with a unit, such as 50MB/s
+    #[arg(long, value_name = "SIZE", value_parser = crate::cli::flags::parse_bandwidth)]
     max_bandwidth: Option<u64>,
     /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
@@ -97,7 +97,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let store = args.dest.open_with(StoreSettings {
         lock: args.lock,
-        max_bytes_per_s: args.max_bandwidth.map(|mib| mib.saturating_mul(1 << 20)),
+        max_bytes_per_s: args.max_bandwidth,
         ..StoreSettings::default()
     })?;
     let node = NodeUploader {

@@ -23,8 +23,9 @@ pub(super) struct SpaceFlags {
     /// Skip the confirmation prompt
     #[arg(long, requires = "free")]
     pub(super) yes: bool,
-    /// Refuse to defragment a member if it could be unresponsive for longer than this many seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    /// Refuse to defragment a member if it could be unresponsive for longer than this, in seconds or
+    /// with a unit
+    #[arg(long, value_name = "DURATION", default_value_t = 10, value_parser = parse_whole_seconds)]
     pub(super) max_pause: u64,
     /// Confirm that every member's disk has enough free space for defragmentation. Only needed with
     /// older etcd versions; the command tells you how much space is required
@@ -37,13 +38,22 @@ pub(super) struct SpaceFlags {
     /// How long to watch for a new NOSPACE alarm after reclaiming space
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::flags::parse_duration, requires = "free")]
     pub(super) watch_for: Duration,
-    /// Quota to assume for members that do not report one, in bytes [default: the local member's
-    /// quota]
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Quota to assume for members that do not report one, in bytes or with a unit [default: the
+    /// local member's quota]
+    #[arg(long, value_name = "SIZE", value_parser = crate::cli::flags::parse_size_limit::<1>)]
     pub(super) quota: Option<u64>,
 }
 
 #[cfg(feature = "kubernetes")]
+fn parse_whole_seconds(text: &str) -> anyhow::Result<u64> {
+    let duration = policy::duration_parser::parse_duration_or_seconds(text)?;
+    anyhow::ensure!(
+        duration.subsec_nanos() == 0,
+        "expected a whole number of seconds"
+    );
+    Ok(duration.as_secs())
+}
+
 impl SpaceFlags {
     pub(super) fn deletions(&self) -> Result<Vec<DeletableResource>, BulkDeleteRefusal> {
         let mut all = Vec::new();

@@ -505,7 +505,7 @@ fn invalid_annotation_is_reported_and_backups_continue() {
     for (annotation, expected) in [
         ("storage=PVC", "use one of auto, auto-pvc, hostPath, pvc"),
         ("storage-class=../x", "kubectl get storageclasses"),
-        ("volume-size=5GB", "such as 20Gi"),
+        ("volume-size=5", "such as 20Gi"),
         ("servers=none", "use daemon-set or sidecar"),
     ] {
         annotate(&cluster, &[&format!("lifeboat.etcd.io/{annotation}")]);

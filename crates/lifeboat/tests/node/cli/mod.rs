@@ -5,3 +5,4 @@ mod plugin_without_cluster;
 mod reference;
 mod spellings;
 mod tutorial;
+mod units;
