@@ -1,7 +1,7 @@
 //! Collects the logged changes that roll a database forward to a later revision, in commit order.
 //!
-//! Usually only the newest change of each key keeps its value. The others are needed because etcd
-//! counts each key's changes at startup.
+//! Usually only the newest change of each key keeps its value. The others are needed to check
+//! that no change is missing.
 
 use crate::record::{LogRecord, LogRecordKind, PendingRecord, has_any_prefix, without_value};
 use crate::segment_merge::{MultiSegmentCursor, MultiSegmentError, in_segment};
@@ -11,6 +11,7 @@ use crate::{LogHistory, LogPosition};
 use etcd_file::external_sort::{ExternalSorter, SortedRecords};
 use etcd_file::finding::printable;
 use etcd_file::mvcc::{Revision, RevisionKey};
+use etcd_file::roll_forward::LaterChanges;
 use etcd_file::{ProgressCallback, ScratchFileFactory};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -57,6 +58,7 @@ pub enum RollForwardError {
 /// The changes that roll a database forward, ordered by revision.
 pub struct RollForwardChanges {
     sorted: SortedRecords,
+    start: Revision,
     after: Revision,
     to: i64,
     leases: BTreeSet<i64>,
@@ -205,6 +207,7 @@ impl LogHistory<'_> {
         }
         Ok(RollForwardChanges {
             sorted: changes.sorter.finish()?,
+            start: start.revision(),
             after: start.revision(),
             to,
             leases: changes.leases,
@@ -306,5 +309,16 @@ impl RollForwardChanges {
     /// Returns the key prefixes that the log omits. These keys keep their state from the database.
     pub fn omitted_prefixes(&self) -> &[String] {
         &self.omitted
+    }
+}
+
+impl LaterChanges for RollForwardChanges {
+    fn rewind(&mut self) -> io::Result<()> {
+        self.after = self.start;
+        self.sorted.rewind()
+    }
+
+    fn next_change(&mut self) -> io::Result<Option<(RevisionKey, &[u8])>> {
+        self.next().map_err(io::Error::other)
     }
 }

@@ -276,16 +276,25 @@ impl SortedRecords {
             sorted.files.push(level.file);
             let runs = level.runs.into_iter().map(|rest| RunReader {
                 file,
+                start: rest.start,
                 rest,
                 buffer: Vec::new(),
                 at: 0,
             });
             sorted.runs.extend(runs);
         }
-        for run in 0..sorted.runs.len() {
-            sorted.queue_next(run, Vec::new())?;
-        }
+        sorted.rewind()?;
         Ok(sorted)
+    }
+
+    /// Returns to the first record.
+    pub fn rewind(&mut self) -> io::Result<()> {
+        self.next.clear();
+        for run in &mut self.runs {
+            run.rest.start = run.start;
+            run.buffer.clear();
+        }
+        (0..self.runs.len()).try_for_each(|run| self.queue_next(run, Vec::new()))
     }
 
     /// Queues the next record of a run. `key` is a buffer to reuse.
@@ -340,6 +349,7 @@ impl SortedRecords {
 struct RunReader {
     /// An index into `SortedRecords::files`.
     file: usize,
+    start: u64,
     /// The file range that has not been buffered yet.
     rest: Range<u64>,
     buffer: Vec<u8>,

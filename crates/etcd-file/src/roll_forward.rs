@@ -1,87 +1,261 @@
-//! Rolls a database forward by appending later changes in etcd's own format, or back by truncating.
+//! Writes a new database at a later or earlier revision than that of an existing one.
 //!
-//! As after a revision bump, everything before the final revision is marked as compacted, and etcd
-//! removes it at startup. A superseded change may therefore omit its value, since etcd only counts
-//! it.
+//! etcd's quota counts superseded records and free pages, and compaction does not shrink the file.
+//! The new database therefore has neither, as if etcd had been compacted at that revision and then
+//! defragmented. etcd takes a key's version and creation revision from its first stored record, so
+//! the newest one is enough (etcd-io/etcd: `restoreIntoIndex` in `server/storage/mvcc/kvstore.go`).
+//!
+//! One pass over the records finds the survivors, and a second one writes them.
 
-use crate::bolt::{BoltFile, BoltRewrite, BucketAppender, PagesToWrite, RewriteError};
-use crate::keyspace::KeyspaceError;
+use crate::bolt::page_bitmap::Bitmap;
+use crate::bolt::{
+    BoltFile, BoltRewrite, BoltRewriteOutput, BucketAppender, CursorError, ElementValue,
+    PagesToWrite, RewriteError,
+};
+use crate::external_sort::{ExternalSorter, SortedRecords};
 use crate::mvcc::bucket_names::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET, SCHEDULED_COMPACTION};
-use crate::mvcc::{Revision, RevisionKey, decode_record, for_each_record};
-use crate::protobuf_wire;
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use crate::mvcc::{
+    Compaction, KeyBucketError, Revision, RevisionKey, decode_record, for_each_record,
+};
+use crate::{FileAccessError, ProgressCallback, ScratchFileFactory, protobuf_wire};
+use std::io;
 
-/// Removes all changes after `revision`, which must not have been compacted. Leases that have ended
-/// since get a TTL of `ended_lease_ttl_s`, so that their keys still expire.
-pub fn roll_back_to<'b, 'f>(
-    bolt: &'b BoltFile<'f>,
-    rewrite: &mut BoltRewrite<'b, 'f>,
-    revision: i64,
-    ended_lease_ttl_s: i64,
-) -> Result<(), KeyspaceError> {
-    let (mut last, mut leases) = (0, BTreeMap::new());
-    let no_progress = &mut |_| ControlFlow::Continue(());
-    for_each_record(bolt, revision, no_progress, |key, _, value| {
-        last = key.revision.main;
-        leases.insert(decode_record(&key, value)?.lease, ended_lease_ttl_s);
-        Ok::<_, KeyspaceError>(())
-    })?;
-    leases.remove(&0);
-    let end = Revision::first_of(revision.saturating_add(1));
-    let records = rewrite.truncate_and_append(KEY_BUCKET, &end.to_key())?;
-    Ok(RollForwardWriter { records, last }.finish(revision, &leases)?)
+#[derive(Debug, thiserror::Error)]
+pub enum RebuildError {
+    #[error(transparent)]
+    Records(#[from] KeyBucketError),
+    #[error(transparent)]
+    Rewrite(#[from] RewriteError),
+    #[error("the change log is inconsistent with the backup: {0}")]
+    Inconsistent(String),
+    /// The later changes cannot be read.
+    #[error(transparent)]
+    Changes(io::Error),
+    #[error(transparent)]
+    Write(io::Error),
 }
 
-/// Appends later changes to a database.
-pub struct RollForwardWriter<'r, 'b, 'f> {
-    records: BucketAppender<'r, 'b, 'f>,
-    last: i64,
-}
-
-impl<'r, 'b, 'f> RollForwardWriter<'r, 'b, 'f> {
-    /// Starts appending after the last record.
-    pub fn new(rewrite: &'r mut BoltRewrite<'b, 'f>) -> Result<Self, RewriteError> {
-        Ok(RollForwardWriter {
-            records: rewrite.start_append(KEY_BUCKET)?,
-            last: 0,
-        })
+impl From<CursorError> for RebuildError {
+    fn from(error: CursorError) -> Self {
+        RebuildError::Records(error.into())
     }
+}
 
-    /// Appends a change, in revision order. Returns any completed pages, which the caller must
-    /// write now.
-    pub fn push(
+impl From<FileAccessError> for RebuildError {
+    fn from(failure: FileAccessError) -> Self {
+        RebuildError::Records(failure.into())
+    }
+}
+
+/// Receives the pages of a new database as they are completed.
+pub type PageSink<'s> = &'s mut dyn FnMut(PagesToWrite) -> Result<(), RebuildError>;
+
+/// The changes after a database's revision, in revision order and in etcd's format. A superseded
+/// change may omit its value.
+pub trait LaterChanges {
+    /// Returns to the first change.
+    fn rewind(&mut self) -> io::Result<()>;
+    fn next_change(&mut self) -> io::Result<Option<(RevisionKey, &[u8])>>;
+}
+
+/// The records of a database up to `revision`, which must not have been compacted, followed by any
+/// later changes that lead there.
+pub struct RecordsUpTo<'r> {
+    pub bolt: &'r BoltFile<'r>,
+    pub later: Option<Box<dyn LaterChanges>>,
+    pub revision: i64,
+}
+
+impl RecordsUpTo<'_> {
+    fn for_each(
         &mut self,
-        key: RevisionKey,
-        stored: &[u8],
-    ) -> Result<Option<PagesToWrite>, RewriteError> {
-        self.records.push(&key.to_bytes(), stored)?;
-        self.last = key.revision.main;
-        Ok(self.records.take_completed_pages())
+        progress: ProgressCallback<'_>,
+        mut each: impl FnMut(RevisionKey, &mut ElementValue<'_>) -> Result<(), RebuildError>,
+    ) -> Result<(), RebuildError> {
+        for_each_record(self.bolt, self.revision, progress, |key, _, value| {
+            each(key, value)
+        })?;
+        let Some(later) = &mut self.later else {
+            return Ok(());
+        };
+        later.rewind().map_err(RebuildError::Changes)?;
+        while let Some((key, stored)) = later.next_change().map_err(RebuildError::Changes)? {
+            crate::file_access::report_progress(progress, stored.len() as u64)?;
+            each(key, &mut ElementValue::from_slice(stored))?;
+        }
+        Ok(())
+    }
+}
+
+/// A database whose surviving records are known, but which has not been written yet.
+pub struct CompactedDatabase<'r> {
+    records: RecordsUpTo<'r>,
+    survivors: Bitmap,
+    max_bytes: u64,
+    scratch: &'r dyn ScratchFileFactory,
+}
+
+impl<'r> CompactedDatabase<'r> {
+    /// Finds the surviving records, and checks that each record continues its key's history.
+    pub fn new(
+        mut records: RecordsUpTo<'r>,
+        scratch: &'r dyn ScratchFileFactory,
+        progress: ProgressCallback<'_>,
+    ) -> Result<Self, RebuildError> {
+        let mut compaction = Compaction::new(scratch);
+        // The revision, a lease, and their elements in leaves and branches.
+        const RECORD_OVERHEAD_BYTES: u64 = 128;
+        let mut max_bytes = records.bolt.logical_bytes();
+        records.for_each(progress, |key, value| {
+            // On average, pages are at least half full.
+            max_bytes += 2 * (value.len() + RECORD_OVERHEAD_BYTES);
+            Ok(compaction.push(key, value)?)
+        })?;
+        match compaction.finish(records.revision)? {
+            (_, Some(problem)) => Err(RebuildError::Inconsistent(problem)),
+            (survivors, None) => Ok(CompactedDatabase {
+                records,
+                survivors,
+                max_bytes,
+                scratch,
+            }),
+        }
     }
 
-    /// Finishes at `revision`. `leases` maps the new records' lease IDs to TTLs in seconds; leases
-    /// already in the database are left unchanged.
-    pub fn finish(
-        mut self,
-        revision: i64,
-        leases: &BTreeMap<i64, i64>,
-    ) -> Result<(), RewriteError> {
-        let end = Revision::first_of(revision);
-        if self.last < revision {
+    /// Returns a generous upper bound on the size of the new file.
+    pub fn max_bytes(&self) -> u64 {
+        self.max_bytes
+    }
+
+    /// Produces the pages of a new file, which are the same on every call. `lease_ttl_s` supplies
+    /// the TTL of each lease that a surviving key has and the database lacks, or `None` to omit it.
+    pub fn write(
+        &mut self,
+        lease_ttl_s: &dyn Fn(i64) -> Option<i64>,
+        sink: PageSink<'_>,
+        progress: ProgressCallback<'_>,
+    ) -> Result<BoltRewriteOutput, RebuildError> {
+        let (bolt, end) = (self.records.bolt, Revision::first_of(self.records.revision));
+        let mut rewrite = copy_buckets(bolt, &[KEY_BUCKET, LEASE_BUCKET, META_BUCKET], sink)?;
+        let mut bucket = rewrite.start_empty(KEY_BUCKET);
+        let mut leases = ExternalSorter::keep_last(self.scratch);
+        let (mut position, mut last) = (0, 0);
+        self.records.for_each(progress, |key, value| {
+            position += 1;
+            if !self.survivors.contains(position - 1) {
+                return Ok(());
+            }
+            let lease = decode_record(&key, value)?.lease;
+            if lease != 0 {
+                leases
+                    .push(&lease.to_be_bytes(), b"")
+                    .map_err(FileAccessError::scratch)?;
+            }
+            last = key.revision.main;
+            push(&mut bucket, &key.to_bytes(), value.read_all()?, sink)
+        })?;
+        if last < end.main {
             // Write the same marker as a revision bump.
-            self.records.push(&end.to_key(), b"")?;
+            bucket.push(&end.to_key(), b"")?;
         }
-        let rewrite = self.records.finish()?;
-        let mut known = rewrite.read(LEASE_BUCKET)?;
-        for (id, ttl_s) in leases {
-            let lease =
-                || protobuf_wire::write_varint_fields(&[id.cast_unsigned(), ttl_s.cast_unsigned()]);
-            known.entry(id.to_be_bytes().into()).or_insert_with(lease);
-        }
-        rewrite.replace(LEASE_BUCKET, known)?;
+        bucket.finish()?;
+        let leases = leases.finish().map_err(FileAccessError::scratch)?;
+        write_leases(
+            bolt,
+            rewrite.start_empty(LEASE_BUCKET),
+            leases,
+            lease_ttl_s,
+            sink,
+        )?;
         let mut meta = rewrite.read(META_BUCKET)?;
         meta.insert(SCHEDULED_COMPACTION.into(), end.to_key());
-        rewrite.replace(META_BUCKET, meta)
+        rewrite.replace(META_BUCKET, meta)?;
+        Ok(rewrite.finish()?)
     }
+}
+
+/// Produces the pages of a new file with the same contents as `bolt`, including its history.
+pub fn defragment(
+    bolt: &BoltFile<'_>,
+    sink: PageSink<'_>,
+) -> Result<BoltRewriteOutput, RebuildError> {
+    Ok(copy_buckets(bolt, &[], sink)?.finish()?)
+}
+
+/// Starts a new file with all buckets but those in `except`, which the caller must write. The
+/// database must have passed the content check, which rejects nested buckets.
+fn copy_buckets<'b, 'f>(
+    bolt: &'b BoltFile<'f>,
+    except: &[&[u8]],
+    sink: PageSink<'_>,
+) -> Result<BoltRewrite<'b, 'f>, RebuildError> {
+    let (mut rewrite, names) = BoltRewrite::for_new_file(bolt)?;
+    for name in names
+        .iter()
+        .filter(|name| !except.contains(&name.as_slice()))
+    {
+        let Some(mut cursor) = bolt.cursor(name)? else {
+            continue;
+        };
+        let mut bucket = rewrite.start_empty(name);
+        while let Some(mut item) = cursor.next()? {
+            push(&mut bucket, item.key, item.value.read_all()?, sink)?;
+        }
+        bucket.finish()?;
+    }
+    Ok(rewrite)
+}
+
+/// Merges the stored leases with those that are `attached` to keys.
+fn write_leases(
+    bolt: &BoltFile<'_>,
+    mut bucket: BucketAppender<'_, '_, '_>,
+    mut attached: SortedRecords,
+    ttl_s: &dyn Fn(i64) -> Option<i64>,
+    sink: PageSink<'_>,
+) -> Result<(), RebuildError> {
+    let mut next_attached = || -> Result<Option<[u8; 8]>, FileAccessError> {
+        let next = attached.next().map_err(FileAccessError::scratch)?;
+        Ok(next.and_then(|(id, _)| id.try_into().ok()))
+    };
+    let mut pending = next_attached()?;
+    let mut cursor = bolt.cursor(LEASE_BUCKET)?;
+    loop {
+        let stored = match &mut cursor {
+            Some(cursor) => cursor.next()?,
+            None => None,
+        };
+        let stored_key = stored.as_ref().map(|item| item.key);
+        while let Some(key) =
+            pending.filter(|key| stored_key.is_none_or(|stored| key.as_slice() <= stored))
+        {
+            let id = i64::from_be_bytes(key);
+            if stored_key != Some(key.as_slice())
+                && let Some(ttl_s) = ttl_s(id)
+            {
+                let fields = [id, ttl_s].map(i64::cast_unsigned);
+                push(
+                    &mut bucket,
+                    &key,
+                    protobuf_wire::write_varint_fields(&fields),
+                    sink,
+                )?;
+            }
+            pending = next_attached()?;
+        }
+        let Some(mut item) = stored else { break };
+        push(&mut bucket, item.key, item.value.read_all()?, sink)?;
+    }
+    bucket.finish()?;
+    Ok(())
+}
+
+fn push(
+    bucket: &mut BucketAppender<'_, '_, '_>,
+    key: &[u8],
+    value: Vec<u8>,
+    sink: PageSink<'_>,
+) -> Result<(), RebuildError> {
+    bucket.push_owned(key, value)?;
+    bucket.take_completed_pages().map_or(Ok(()), sink)
 }

@@ -3,6 +3,8 @@
 //! bbolt never shrinks its file, so a copy skips blocks that contain only free pages. Only entire
 //! blocks are skipped, so that all other blocks can still be verified by their hashes. Finding them
 //! takes about a tenth of the restore time.
+//!
+//! A database that will be rebuilt is not copied at all, so that it needs space only once.
 
 use super::error::RestoreError;
 use super::source::RestoreSource;
@@ -11,6 +13,7 @@ use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use etcd_file::bolt::{BoltFile, unused_blocks};
+use policy::quota::is_full;
 use repository::directory::block_hashes;
 use serde::Serialize;
 use std::fs::File;
@@ -31,7 +34,7 @@ pub(super) struct DatabaseCopy {
     pub(super) file: File,
     pub(super) path: PathBuf,
     pub(super) method: CopyMethod,
-    /// The byte ranges that were not copied because they contain only free pages.
+    /// The byte ranges that were not copied.
     unused: Vec<Range<u64>>,
 }
 
@@ -75,12 +78,20 @@ impl ReadAt for DatabaseCopyReader<'_> {
     }
 
     fn size_bytes(&self) -> io::Result<u64> {
-        ReadAt::size_bytes(&self.file)
+        ReadAt::size_bytes(&self.source.file)
     }
 }
 
+/// Returns whether a restore writes a new database instead of copying `source`. Even without a
+/// recovery point, the pages that a restore appends could push a copy over its quota.
+pub(super) fn is_rebuilt(source: &RestoreSource) -> bool {
+    let record = source.record.as_ref();
+    let quota = record.and_then(|record| record.space.as_ref()?.quota_bytes);
+    source.point.is_some() || quota.is_some_and(|quota| is_full(source.data_bytes, quota))
+}
+
 /// Creates `path` with the contents of `source`, including the SHA-256 trailer. Uses a reflink if
-/// the filesystem supports it.
+/// the filesystem supports it. The file stays empty if the database [`is_rebuilt`].
 pub(super) fn clone_or_copy(
     source: &RestoreSource,
     path: &Path,
@@ -92,6 +103,11 @@ pub(super) fn clone_or_copy(
         method: CopyMethod::Clone,
         unused: Vec::new(),
     };
+    if is_rebuilt(source) {
+        copy.method = CopyMethod::Copy;
+        copy.unused.push(0..source.file.size_bytes());
+        return Ok(copy);
+    }
     let cloned = durable_file::try_reflink(&copy.file, &source.file);
     if !cloned.map_err(RestoreError::io("clone to", path))? {
         copy.method = CopyMethod::Copy;

@@ -3,6 +3,7 @@
 //! `server/storage/schema`, `server/storage/mvcc`).
 
 pub mod bucket_names;
+mod compaction;
 mod content_check;
 mod hash_kv;
 mod key_history_check;
@@ -13,6 +14,7 @@ mod revision;
 mod revision_gaps;
 pub(crate) mod startup_checks;
 
+pub(crate) use compaction::Compaction;
 pub use content_check::{ContentChecker, ContentSummary};
 pub use hash_kv::{HashKvError, hash_kv};
 pub(crate) use key_tracker::{KeyHash, KeyHasher};

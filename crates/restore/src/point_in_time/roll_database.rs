@@ -1,8 +1,9 @@
-//! Rolls a copied database forward by applying the change log, or back to an earlier revision that
-//! etcd had not compacted yet.
+//! Rebuilds a database at its recovery point: forward by applying the change log, or back to an
+//! earlier revision that etcd had not compacted yet.
 
-use crate::copy_database::DatabaseCopy;
+use crate::copy_database::{DatabaseCopy, is_rebuilt};
 use crate::error::RestoreError;
+use crate::plan::{ensure_space, free_bytes};
 use crate::recovery_target::PointInTimeRevision;
 use crate::rewrite_database::write_rewritten_pages;
 use crate::source::RestoreSource;
@@ -13,10 +14,11 @@ use disk::durable_file::SYNC_INTERVAL_BYTES;
 use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
 use disk::scratch_file;
-use etcd_file::bolt::{BoltFile, BoltRewrite};
+use etcd_file::bolt::{BoltFile, BoltRewriteOutput, CursorError, PagesToWrite};
 use etcd_file::check::DatabaseFileKind;
-use etcd_file::roll_forward::{RollForwardWriter, roll_back_to};
-use etcd_file::{LengthLimitedFile, ReadAt};
+use etcd_file::mvcc::KeyBucketError;
+use etcd_file::roll_forward::{CompactedDatabase, PageSink, RebuildError, RecordsUpTo, defragment};
+use etcd_file::{FileAccessError, LengthLimitedFile};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::collections::BTreeMap;
@@ -28,35 +30,118 @@ use std::path::Path;
 /// s. Without a lease, their keys would never expire.
 pub(super) const EXPIRED_LEASE_TTL_S: i64 = 60;
 
-/// Moves the verified copy of `source` to its recovery point and checks the entire result. Returns
-/// the reopened file and its data length, or `None` if the source has no separate recovery point.
+impl RestoreSource {
+    /// Returns the size of the restored database, apart from a few pages for the new cluster. For a
+    /// recovery point, this reads the entire snapshot and its changes.
+    pub fn restored_bytes(&self, monitor: &dyn ProgressMonitor) -> Result<u64, RestoreError> {
+        if !is_rebuilt(self) {
+            return Ok(self.data_bytes);
+        }
+        let rebuilt = rebuild(self, None, &mut |_| Ok(()), &scratch_file::dir(), monitor)?;
+        Ok(rebuilt.new_bytes)
+    }
+}
+
+/// Writes the verified `source` at its recovery point into `copy`, and checks the entire result.
+/// Returns the reopened file and its data length, or `None` if `copy` already holds the database.
 pub(crate) fn move_to_recovery_point(
     source: &RestoreSource,
-    copied: &RegularFile,
+    _copied: &RegularFile,
     copy: &DatabaseCopy,
     scratch_dir: &Path,
     monitor: &dyn ProgressMonitor,
 ) -> Result<Option<(RegularFile, u64)>, RestoreError> {
-    let Some(point) = &source.point else {
+    if !is_rebuilt(source) {
         return Ok(None);
-    };
-    let path = &copy.path;
-    let data = LengthLimitedFile::new(copied, source.data_bytes);
-    let bytes = if uncompacted_revisions(source)?.contains(&point.revision) {
-        remove_changes(point.revision, &data, copy)?
-    } else {
-        add_changes(point, &data, copy, scratch_dir, monitor)?
-    };
-    let moved = RegularFile::open(path)?;
-    let data = LengthLimitedFile::new(&moved, bytes);
-    let origin = DatabaseFileKind::Snapshot;
-    match first_database_error(&data, origin, path, scratch_dir, monitor)? {
-        None => Ok(Some((moved, bytes))),
-        Some(problem) => Err(RestoreError::NotReached {
-            revision: point.revision,
-            problem: format!("the change log is inconsistent with the backup: {problem}"),
-        }),
     }
+    let (file, path) = (&copy.file, copy.path.as_path());
+    let mut unsynced_bytes = 0;
+    let mut write = |pages: PagesToWrite| -> Result<(), RebuildError> {
+        durable_file::write_at(file, &pages.bytes, pages.offset).map_err(RebuildError::Write)?;
+        unsynced_bytes += pages.bytes.len() as u64;
+        if unsynced_bytes >= SYNC_INTERVAL_BYTES {
+            durable_file::sync_data(file).map_err(RebuildError::Write)?;
+            unsynced_bytes = 0;
+        }
+        if monitor.advance(0).is_break() {
+            return Err(FileAccessError::Cancelled.into());
+        }
+        Ok(())
+    };
+    let rebuilt = rebuild(source, Some(path), &mut write, scratch_dir, monitor)?;
+    // The source was verified in place, before it was read again.
+    if source.file.was_modified() {
+        return Err(RestoreError::Changed {
+            path: source.path.clone(),
+        });
+    }
+    write_rewritten_pages(file, path, &rebuilt)?;
+    let moved = RegularFile::open(path)?;
+    let data = LengthLimitedFile::new(&moved, rebuilt.new_bytes);
+    let origin = DatabaseFileKind::Snapshot;
+    let problem = first_database_error(&data, origin, path, scratch_dir, monitor)?;
+    match (problem, &source.point) {
+        (None, _) => Ok(Some((moved, rebuilt.new_bytes))),
+        (Some(problem), Some(point)) => {
+            Err(not_reached(point, &RebuildError::Inconsistent(problem)))
+        }
+        (Some(problem), None) => Err(RestoreError::corrupt(path, problem)),
+    }
+}
+
+/// Passes the pages of the new database to `sink`, after checking that they fit in `destination`.
+fn rebuild(
+    source: &RestoreSource,
+    destination: Option<&Path>,
+    sink: PageSink<'_>,
+    scratch_dir: &Path,
+    monitor: &dyn ProgressMonitor,
+) -> Result<BoltRewriteOutput, RestoreError> {
+    let failed = |error| match (error, destination, &source.point) {
+        (RebuildError::Write(error), Some(path), _) => RestoreError::io("write", path)(error),
+        (RebuildError::Records(KeyBucketError::Cursor(CursorError::Failed(failure))), ..) => {
+            RestoreError::from_failure(&source.path, failure)
+        }
+        (error, _, Some(point)) => not_reached(point, &error),
+        (error, _, None) => RestoreError::corrupt(&source.path, error),
+    };
+    let data = source.data();
+    let bolt = BoltFile::open(&data).map_err(RestoreError::corrupt_in(&source.path))?;
+    let Some(point) = &source.point else {
+        monitor.step("defragment", 0);
+        return defragment(&bolt, sink).map_err(failed);
+    };
+    let mut records = RecordsUpTo {
+        bolt: &bolt,
+        later: None,
+        revision: point.revision,
+    };
+    let mut ttls = BTreeMap::new();
+    if !uncompacted_revisions(source)?.contains(&point.revision) {
+        let database = SourceDatabase::open(&data).map_err(|error| not_reached(point, &error))?;
+        let (history, changes) = changes_to(point, &database, scratch_dir, monitor)?;
+        let logged = history.lease_ttls(changes.leases());
+        ttls = logged.map_err(|error| not_reached(point, &error))?;
+        for lease in changes.leases() {
+            ttls.entry(*lease).or_insert(EXPIRED_LEASE_TTL_S);
+        }
+        records.later = Some(Box::new(changes));
+    }
+    // An unchanged key whose lease was already missing from the backup did not expire in etcd either.
+    let ended_ttl_s = records.later.is_none().then_some(EXPIRED_LEASE_TTL_S);
+    let ttl_s = |lease: i64| ttls.get(&lease).copied().or(ended_ttl_s);
+    let scratch = scratch_file::ScratchDir::new(scratch_dir);
+    let progress = &mut |bytes| monitor.advance(bytes);
+    monitor.step("compact", 0);
+    let mut database = CompactedDatabase::new(records, &scratch, progress).map_err(failed)?;
+    // The exact size takes another pass, so it is measured only if space could be short.
+    if let Some(path) = destination
+        && free_bytes(path)? < database.max_bytes()
+    {
+        let measured = database.write(&ttl_s, &mut |_| Ok(()), progress);
+        ensure_space(path, measured.map_err(failed)?.new_bytes)?;
+    }
+    database.write(&ttl_s, sink, progress).map_err(failed)
 }
 
 pub(super) fn not_reached(point: &PointInTimeRevision, problem: &dyn ToString) -> RestoreError {
@@ -106,69 +191,10 @@ pub(super) fn changes_to(
     Ok((history, changes))
 }
 
-/// Applies the changes up to `point` to `data`, the database in `copy`. Returns its new length.
-fn add_changes(
-    point: &PointInTimeRevision,
-    data: &dyn ReadAt,
-    copy: &DatabaseCopy,
-    scratch_dir: &Path,
-    monitor: &dyn ProgressMonitor,
-) -> Result<u64, RestoreError> {
-    let failed = |problem: &dyn ToString| not_reached(point, problem);
-    let database = SourceDatabase::open(data).map_err(|error| failed(&error))?;
-    let (history, mut changes) = changes_to(point, &database, scratch_dir, monitor)?;
-    let bolt = BoltFile::open(data).map_err(|error| failed(&error))?;
-    let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| failed(&error))?;
-    let mut appender = RollForwardWriter::new(&mut rewrite).map_err(|error| failed(&error))?;
-    let (file, path) = (&copy.file, &copy.path);
-    let mut unsynced_bytes = 0;
-    let unreadable = |error| map_changes_error(point, error);
-    while let Some((key, stored)) = changes.next().map_err(unreadable)? {
-        let full = appender.push(key, stored).map_err(|error| failed(&error))?;
-        let Some(pages) = full else { continue };
-        let failed = || RestoreError::io("write", path);
-        durable_file::write_at(file, &pages.bytes, pages.offset).map_err(failed())?;
-        unsynced_bytes += pages.bytes.len() as u64;
-        if unsynced_bytes >= SYNC_INTERVAL_BYTES {
-            durable_file::sync_data(file).map_err(failed())?;
-            unsynced_bytes = 0;
-        }
-        if monitor.advance(0).is_break() {
-            return Err(RestoreError::Interrupted);
-        }
-    }
-    let ttls = history.lease_ttls(changes.leases());
-    let ttls = ttls.map_err(|error| failed(&error))?;
-    let ttl_s = |lease: &i64| (*lease, *ttls.get(lease).unwrap_or(&EXPIRED_LEASE_TTL_S));
-    let leases: BTreeMap<_, _> = changes.leases().iter().map(ttl_s).collect();
-    let finished = appender.finish(point.revision, &leases);
-    let rewritten = finished.and_then(|()| rewrite.finish());
-    let rewritten = rewritten.map_err(|error| failed(&error))?;
-    write_rewritten_pages(file, path, &rewritten)?;
-    Ok(rewritten.new_bytes)
-}
-
 /// Returns the uncompacted revisions that precede the snapshot's current one.
 pub(super) fn uncompacted_revisions(source: &RestoreSource) -> Result<Range<i64>, RestoreError> {
     let damaged = |error: change_log::IngestError| RestoreError::corrupt(&source.path, error);
     let data = source.data();
     let database = SourceDatabase::open(&data).map_err(damaged)?;
     Ok(database.compacted().main().max(1)..database.revision().map_err(damaged)?)
-}
-
-/// Removes the changes after `revision` from `data`, the database in `copy`. Returns its new
-/// length.
-fn remove_changes(
-    revision: i64,
-    data: &dyn ReadAt,
-    copy: &DatabaseCopy,
-) -> Result<u64, RestoreError> {
-    let bolt = BoltFile::open(data).map_err(RestoreError::not_reached(revision))?;
-    let mut rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::not_reached(revision))?;
-    roll_back_to(&bolt, &mut rewrite, revision, EXPIRED_LEASE_TTL_S)
-        .map_err(RestoreError::not_reached(revision))?;
-    let rewritten = rewrite.finish();
-    let rewritten = rewritten.map_err(RestoreError::not_reached(revision))?;
-    write_rewritten_pages(&copy.file, &copy.path, &rewritten)?;
-    Ok(rewritten.new_bytes)
 }

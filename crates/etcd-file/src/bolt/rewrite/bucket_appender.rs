@@ -2,10 +2,14 @@
 //! bounded even for millions of elements.
 
 use super::error::RewriteError;
-use super::page_encoder::{BranchElement, LeafElement, MAX_ELEMENTS};
-use super::tree_right_edge::{leaves_before, reusable_edge};
+use super::leaf_packing::pack_leaves;
+use super::page_encoder::{BranchElement, LeafElement};
+use super::tree_right_edge::reusable_edge;
 use crate::bolt::meta::PAGE_HEADER_BYTES;
 use crate::bolt::rewrite::replace_buckets::BoltRewrite;
+
+/// How much data is divided among leaves at a time.
+const PACKED_BYTES: usize = 2 << 20;
 
 /// Appends to a top-level bucket of any size. Only the branches from the root to the last leaf are
 /// rewritten; the leaf itself is reused.
@@ -13,7 +17,7 @@ pub struct BucketAppender<'r, 'b, 'f> {
     rewrite: &'r mut BoltRewrite<'b, 'f>,
     bucket: Vec<u8>,
     last: Option<Vec<u8>>,
-    /// The elements of the next leaf.
+    /// The elements of the next leaves.
     leaf: Vec<LeafElement>,
     leaf_bytes: usize,
     /// The unwritten children of the rightmost branches, lowest level first.
@@ -55,15 +59,9 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
         })
     }
 
-    /// Removes a bucket's elements from `end` onward and starts appending to the rest. Leaves are
-    /// reused, but all branches are rewritten because bbolt requires two children in each.
-    pub fn truncate_and_append<'r>(
-        &'r mut self,
-        bucket: &[u8],
-        end: &[u8],
-    ) -> Result<BucketAppender<'r, 'b, 'f>, RewriteError> {
-        let (bolt, root) = (self.bolt, self.root_page(bucket));
-        let mut appender = BucketAppender {
+    /// Starts replacing the contents of a bucket of any size.
+    pub(crate) fn start_empty<'r>(&'r mut self, bucket: &[u8]) -> BucketAppender<'r, 'b, 'f> {
+        BucketAppender {
             rewrite: self,
             bucket: bucket.into(),
             last: None,
@@ -71,24 +69,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
             leaf: Vec::new(),
             levels: Vec::new(),
             is_changed: true,
-        };
-        // The last leaf can have elements on both sides of `end`.
-        let mut last_leaf: Option<BranchElement> = None;
-        if let Some(root) = root {
-            leaves_before(bolt, (root, 0), end, &mut |leaf| {
-                let previous = last_leaf.replace(leaf);
-                previous.map_or(Ok(()), |previous| appender.add_leaf(previous))
-            })?;
         }
-        if let Some(mut cursor) = bolt.cursor(bucket)? {
-            if let Some(last_leaf) = last_leaf {
-                cursor.seek(&last_leaf.key)?;
-            }
-            while let Some(mut item) = cursor.next()?.filter(|item| item.key < end) {
-                appender.push(item.key, &item.value.read_all()?)?;
-            }
-        }
-        Ok(appender)
     }
 
     /// Appends one element to a bucket. Its key must sort after all existing keys.
@@ -103,29 +84,41 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
 impl<'r, 'b, 'f> BucketAppender<'r, 'b, 'f> {
     /// Appends an element. Its key must sort after all existing keys.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), RewriteError> {
+        self.push_owned(key, value.into())
+    }
+
+    pub(crate) fn push_owned(&mut self, key: &[u8], value: Vec<u8>) -> Result<(), RewriteError> {
         if self.last.as_deref().is_some_and(|last| last >= key) {
             return Err(RewriteError::NotLast {
                 bucket: crate::finding::printable(&self.bucket),
             });
         }
-        let leaf = LeafElement::from_entry((key.into(), value.into()));
-        let is_full = self.leaf_bytes + leaf.bytes() > self.rewrite.new.page_size()
-            || self.leaf.len() >= MAX_ELEMENTS;
-        if is_full && !self.leaf.is_empty() {
-            self.end_leaf()?;
-        }
-        self.leaf_bytes += leaf.bytes();
-        self.leaf.push(leaf);
+        let element = LeafElement::from_entry((key.into(), value));
+        self.leaf_bytes += element.bytes();
+        self.leaf.push(element);
         self.last = Some(key.into());
         self.is_changed = true;
+        if self.leaf_bytes >= PACKED_BYTES {
+            self.write_leaves(false)?;
+        }
         Ok(())
     }
 
-    fn end_leaf(&mut self) -> Result<(), RewriteError> {
-        let leaf = self.rewrite.new.leaf(&self.leaf)?;
-        self.leaf.clear();
-        self.leaf_bytes = PAGE_HEADER_BYTES;
-        self.add_leaf(leaf)
+    fn write_leaves(&mut self, is_end: bool) -> Result<(), RewriteError> {
+        let mut elements = std::mem::take(&mut self.leaf);
+        let mut leaves = pack_leaves(&elements, self.rewrite.new.page_size());
+        let bytes = |leaf: &[LeafElement]| leaf.iter().map(LeafElement::bytes).sum::<usize>();
+        // Later elements may fill up the last leaf.
+        let kept = leaves.pop_if(|last| !is_end && bytes(last) < PACKED_BYTES / 2);
+        let written = elements.len() - kept.unwrap_or_default().len();
+        for leaf in leaves {
+            let child = self.rewrite.new.leaf(leaf)?;
+            self.add_leaf(child)?;
+        }
+        elements.drain(..written);
+        self.leaf_bytes = PAGE_HEADER_BYTES + bytes(&elements);
+        self.leaf = elements;
+        Ok(())
     }
 
     fn add_leaf(&mut self, mut child: BranchElement) -> Result<(), RewriteError> {
@@ -159,12 +152,12 @@ impl<'r, 'b, 'f> BucketAppender<'r, 'b, 'f> {
             return Ok(self.rewrite);
         }
         let sequence = self.rewrite.sequence(&self.bucket);
-        if self.levels.is_empty() {
+        if self.levels.is_empty() && self.leaf_bytes <= self.rewrite.new.page_size() {
             let value = self.rewrite.new.bucket(&self.leaf, sequence)?;
             self.rewrite.set(&self.bucket, value);
             return Ok(self.rewrite);
         }
-        self.end_leaf()?;
+        self.write_leaves(true)?;
         let mut children = Vec::new();
         let mut levels = std::mem::take(&mut self.levels).into_iter().peekable();
         while let Some(mut before) = levels.next() {

@@ -3,7 +3,7 @@
 use super::error::{BoltRewriteOutput, MAX_IN_MEMORY_BYTES, RewriteError};
 use super::page_encoder::{LeafElement, NewPages};
 use super::tree_right_edge;
-use crate::bolt::BoltFile;
+use crate::bolt::{BoltFile, MetaPage};
 use std::collections::BTreeMap;
 
 /// The contents of a bucket that is small enough to hold in memory.
@@ -47,6 +47,20 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
             root,
             new: NewPages::after(bolt.meta()),
         })
+    }
+
+    /// Starts a rewrite whose pages directly follow the metas of a new file. Also returns the names
+    /// of the buckets, all of which the caller must replace.
+    pub(crate) fn for_new_file(
+        bolt: &'b BoltFile<'f>,
+    ) -> Result<(Self, Vec<Vec<u8>>), RewriteError> {
+        let mut rewrite = Self::new(bolt)?;
+        rewrite.new = NewPages::after(&MetaPage {
+            high_water_mark: 2,
+            ..*bolt.meta()
+        });
+        let names = rewrite.root.keys().cloned().collect();
+        Ok((rewrite, names))
     }
 
     /// Returns whether the top-level bucket `name` exists.

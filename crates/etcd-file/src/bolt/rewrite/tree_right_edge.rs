@@ -32,33 +32,6 @@ pub(super) fn reusable_edge(bolt: &BoltFile<'_>, root: u64) -> Result<Edge, Rewr
     Ok((levels, last.max(Some(key(bolt, &mut page, last_element)?))))
 }
 
-/// Calls `on_leaf`, in order, for each leaf under `id` that starts before `end`.
-pub(super) fn leaves_before(
-    bolt: &BoltFile<'_>,
-    (id, depth): (u64, usize),
-    end: &[u8],
-    on_leaf: &mut dyn FnMut(BranchElement) -> Result<(), RewriteError>,
-) -> Result<(), RewriteError> {
-    let mut page = Page::default();
-    load(bolt, &mut page, id, depth)?;
-    if page.is_branch {
-        let children = children(bolt, &mut page)?;
-        // The first child also covers keys that sort before its own.
-        let before = children
-            .iter()
-            .skip(1)
-            .take_while(|child| *child.key < *end);
-        let mut subtrees = children.first().into_iter().chain(before);
-        return subtrees
-            .try_for_each(|child| leaves_before(bolt, (child.page, depth + 1), end, on_leaf));
-    }
-    let first = (page.count > 0).then(|| key(bolt, &mut page, 0));
-    match first.transpose()? {
-        Some(key) if *key < *end => on_leaf(BranchElement { key, page: id }),
-        _ => Ok(()),
-    }
-}
-
 /// Returns the last key of a tree, or `None` if its last leaf is empty.
 pub(super) fn last_key(bolt: &BoltFile<'_>, root: u64) -> Result<Option<Vec<u8>>, RewriteError> {
     let (_, mut page) = right_edge(bolt, root)?;

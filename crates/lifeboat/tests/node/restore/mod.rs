@@ -2,4 +2,5 @@
 
 mod data_dir;
 mod faults;
+mod quota;
 mod sources;
