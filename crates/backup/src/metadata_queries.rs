@@ -4,14 +4,12 @@
 use crate::quota::MemberQuotas;
 use crate::settings::BackupRunSettings;
 use disk::DiskWatchdog;
-use disk::regular_file::read_small;
 use etcd_client::v2_api::has_v2_keys;
 use etcd_client::{ConnectionConfig, MemberListEntry, MemberStatus};
-use etcd_file::raft::has_v2_data;
 use policy::metadata::{BackupMetadata, V2_DATA_NOTE};
 use repository::logbook::file::Logbook;
-use restore::SNAP_DIR;
-use std::path::{Path, PathBuf};
+use restore::v2_store::raft_snapshot_has_v2_data;
+use std::path::PathBuf;
 use tokio::task::JoinHandle;
 
 pub(super) struct MetadataQueries {
@@ -58,9 +56,6 @@ impl MetadataQueries {
     }
 }
 
-/// Membership alone takes a few KiB, so a larger Raft snapshot must contain v2 data.
-const MAX_RAFT_SNAPSHOT_BYTES: u64 = 8 << 20;
-
 /// Queries the member for v2 keys, then checks its Raft snapshot. etcd 3.6 and later refuse to
 /// start with v2 data, so they are skipped.
 async fn detect_v2_data(
@@ -82,32 +77,8 @@ async fn detect_v2_data(
     let Some(dir) = data_dir else {
         return false;
     };
-    let read = move || raft_snapshot_has_v2_data(&dir.join(SNAP_DIR));
+    let read = move || raft_snapshot_has_v2_data(&dir);
     disk.run("reading the Raft snapshot", read)
         .await
         .unwrap_or(false)
-}
-
-/// Checks the newest intact Raft snapshot, which is the one that etcd would load.
-fn raft_snapshot_has_v2_data(dir: &Path) -> bool {
-    let files = std::fs::read_dir(dir).into_iter().flatten();
-    let paths = files.filter_map(|file| Some(file.ok()?.path()));
-    let mut snapshots: Vec<_> = paths
-        .filter(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == "snap")
-        })
-        .collect();
-    snapshots.sort();
-    let has_data = snapshots.iter().rev().find_map(|path| {
-        let is_large = path
-            .metadata()
-            .is_ok_and(|file| file.len() > MAX_RAFT_SNAPSHOT_BYTES);
-        if is_large {
-            Some(true)
-        } else {
-            has_v2_data(&read_small(path, MAX_RAFT_SNAPSHOT_BYTES).ok()?)
-        }
-    });
-    has_data.unwrap_or(false)
 }

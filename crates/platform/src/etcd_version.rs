@@ -31,6 +31,12 @@ pub enum UnsupportedEtcdVersion {
     )]
     UnknownData { found: String },
     #[error(
+        "the snapshot is from etcd {found}, but etcd-lifeboat requires {OLDEST} or later; restore \
+         it with `etcdctl snapshot restore` from etcd {found}, then upgrade etcd one minor \
+         version at a time"
+    )]
+    OldData { found: EtcdVersion },
+    #[error(
         "etcd {requested} cannot start from a snapshot taken with etcd {needed}; use etcd \
          {needed}, or a snapshot taken with etcd {requested}"
     )]
@@ -51,22 +57,25 @@ impl FromStr for EtcdVersion {
 
     /// Parses `3.6`, `3.6.5` or `v3.6.5`.
     fn from_str(text: &str) -> Result<Self, UnsupportedEtcdVersion> {
-        let mut parts = text
-            .trim_start_matches('v')
-            .split('.')
-            .map(str::parse::<u32>);
-        let version = match (parts.next(), parts.next(), parts.next()) {
-            (Some(Ok(major)), Some(Ok(minor)), None | Some(Ok(_))) => EtcdVersion { major, minor },
-            _ => return Err(UnsupportedEtcdVersion::Unknown { found: text.into() }),
-        };
-        if parts.next().is_some() || !(OLDEST..=NEWEST).contains(&version) {
-            return Err(UnsupportedEtcdVersion::Unknown { found: text.into() });
-        }
-        Ok(version)
+        let version = Self::parse_any(text).filter(|version| (OLDEST..=NEWEST).contains(version));
+        version.ok_or_else(|| UnsupportedEtcdVersion::Unknown { found: text.into() })
     }
 }
 
 impl EtcdVersion {
+    fn parse_any(text: &str) -> Option<Self> {
+        let mut parts = text
+            .trim_start_matches('v')
+            .split('.')
+            .map(str::parse::<u32>);
+        match (parts.next(), parts.next(), parts.next(), parts.next()) {
+            (Some(Ok(major)), Some(Ok(minor)), None | Some(Ok(_)), None) => {
+                Some(EtcdVersion { major, minor })
+            }
+            _ => None,
+        }
+    }
+
     /// Returns whether this version reads or writes Raft snapshot files.
     pub fn has_snapshot_file(self) -> bool {
         self <= LAST_WITH_SNAPSHOT
@@ -83,6 +92,9 @@ impl EtcdVersion {
         let cluster_version = cluster_version.filter(|version| *version != "3.0.0");
         let mut oldest = OLDEST;
         for text in [storage_version, cluster_version].into_iter().flatten() {
+            if let Some(found) = Self::parse_any(text).filter(|version| *version < OLDEST) {
+                return Err(UnsupportedEtcdVersion::OldData { found });
+            }
             let version: EtcdVersion =
                 text.parse()
                     .map_err(|_| UnsupportedEtcdVersion::UnknownData {
@@ -126,6 +138,8 @@ mod tests {
             EtcdVersion::minimum_for_data(None, Some("3.0.0")),
             Ok(OLDEST)
         );
+        let old = EtcdVersion::minimum_for_data(None, Some("3.3.0"));
+        assert!(matches!(old, Err(UnsupportedEtcdVersion::OldData { .. })));
         let future = EtcdVersion::minimum_for_data(Some("3.6.0"), Some("3.9.0")).unwrap_err();
         assert!(
             future.to_string().contains("upgrade etcd-lifeboat"),

@@ -28,6 +28,7 @@ mod settings;
 mod source;
 mod stopped_member_state;
 mod surviving_member;
+pub mod v2_store;
 mod verify;
 mod wal_files;
 mod wal_replay;

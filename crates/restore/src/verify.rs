@@ -24,9 +24,12 @@ pub enum VerificationMethod {
     Sha256,
     /// Pages and records are intact, but without a SHA-256 trailer the data may be incomplete.
     Content,
-    /// Pages and records are intact, but the SHA-256 check was skipped.
+    /// Pages and records are intact, but the SHA-256 does not match and the user chose to go on.
     #[serde(rename = "content")]
     NotCompared,
+    /// Like `Sha256`, with `--skip-hash-check`, for which JSON output always has `content`.
+    #[serde(rename = "content")]
+    Sha256NotRequired,
 }
 
 impl VerificationMethod {
@@ -42,9 +45,10 @@ impl VerificationMethod {
                  from a running member may be missing keys"
             }
             VerificationMethod::NotCompared => {
-                "possibly incomplete: all pages and records are intact, but the SHA-256 \
-                 check was skipped"
+                "corrupt or modified: the SHA-256 does not match, which --skip-hash-check \
+                 ignores. All pages and records are well formed, but keys or values may be wrong"
             }
+            VerificationMethod::Sha256NotRequired => VerificationMethod::Sha256.description(),
         }
     }
 }
@@ -83,12 +87,14 @@ pub(super) fn verify_against_source(
         return Err(RestoreError::corrupt(&source.path, problem));
     }
     let has_trailer = source.trailer.is_some();
-    if has_trailer && !skip_hash_check {
+    let mut is_mismatch = false;
+    if has_trailer {
         monitor.step("trailer", source.data_bytes);
         let digests =
             snapshot_trailer::digests(file, source.data_bytes, &mut |bytes| monitor.advance(bytes))
                 .map_err(|failure| RestoreError::from_failure(&source.path, failure))?;
-        if digests.stored != digests.computed {
+        is_mismatch = digests.stored != digests.computed;
+        if is_mismatch && !skip_hash_check {
             let (found, expected) = (hex(&digests.computed), hex(&digests.stored));
             let problem = format!("SHA-256 mismatch: found {found}, expected {expected}");
             return Err(RestoreError::corrupt(&source.path, problem));
@@ -104,7 +110,8 @@ pub(super) fn verify_against_source(
     }
     Ok(match (has_trailer, skip_hash_check) {
         (true, false) => VerificationMethod::Sha256,
-        (true, true) => VerificationMethod::NotCompared,
+        (true, true) if is_mismatch => VerificationMethod::NotCompared,
+        (true, true) => VerificationMethod::Sha256NotRequired,
         (false, _) => VerificationMethod::Content,
     })
 }

@@ -11,5 +11,5 @@ pub use snap_file::{has_v2_data, snapshot_file};
 pub use wal_reader::{
     WalEnd, WalEntry, WalError, WalRecord, WalRecordError, WalSegment, read_wal, segment_number,
 };
-pub use wal_tail::{WalTail, WalTailProblem, changes_data, no_space_alarm_request};
+pub use wal_tail::{WalTail, WalTailProblem, changes_data, no_space_alarm_request, writes_v2_key};
 pub use wal_writer::WalWriter;

@@ -220,6 +220,20 @@ pub fn changes_data(entry: &WalEntry<'_>) -> bool {
     entry.is_request() && !entry.data.is_empty()
 }
 
+/// Returns whether an entry writes a user's key through the v2 API (etcd-io/etcd: `Request` in
+/// `api/etcdserverpb/etcdserver.proto`, `StoreKeysPrefix` in `server/etcdserver/server.go`).
+#[must_use]
+pub fn writes_v2_key(entry: &WalEntry<'_>) -> bool {
+    const METHOD: u64 = 2;
+    const PATH: u64 = 3;
+    let is_write = |request: &[u8]| {
+        let field = |number| protobuf_wire::first_field(request, number).unwrap_or_default();
+        matches!(field(METHOD), b"PUT" | b"POST") && field(PATH).starts_with(b"/1/")
+    };
+    let wrapped = protobuf_wire::first_field(entry.data, V2);
+    entry.is_request() && (is_write(entry.data) || wrapped.is_some_and(is_write))
+}
+
 /// Encodes a request that raises a member's `NOSPACE` alarm. etcd applies it in any state, and it
 /// leaves a trace in the database without creating a revision.
 #[must_use]

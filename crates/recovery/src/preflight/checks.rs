@@ -8,13 +8,16 @@ use crate::inspect::cluster_identity;
 use crate::inspect::node_and_peers::NodeSurvey;
 use crate::journal::Journal;
 use crate::local_node::LocalNode;
+use disk::progress::NoopMonitor;
 use disk::regular_file::{decode_text, read_small};
 use etcd_client::{MemberClient, parse_url_host};
 use host::certificate_check::{ServerCertificateProblem, check_certificate, has_expired};
 use host::local_address::is_local_endpoint;
 use jiff::Timestamp;
 use platform::control_plane::ComponentLauncher;
+use policy::metadata::{BackupMetadata, V2_DATA_NOTE};
 use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
+use restore::v2_store::member_uses_v2;
 use restore::{DB_FILE, RestoreSource, StoppedMemberState, is_locked};
 use std::path::Path;
 use text::escape::size;
@@ -320,15 +323,40 @@ fn is_co_restored(journal: &Journal, peer: &ProbedPeer) -> bool {
     is_expected && journal.is_restored_with(&peer.name, &peer.urls)
 }
 
-/// Checks the space and the quota for a restore of this node's own member. Returns a warning.
-pub(crate) fn check_disk(node: &LocalNode, option: &RecoveryOption) -> Result<Option<String>> {
+/// Checks the space and the quota for a restore of this node's own member. Returns warnings.
+pub(crate) fn check_disk(node: &LocalNode, option: &RecoveryOption) -> Result<Vec<String>> {
     let data_dir = node.old_data_dirs().0;
     if option.source == RecoveryOptionSource::Database {
         check_space_for_member(node, db_bytes(&data_dir))?;
     } else {
         check_space_for_replay(node, &data_dir)?;
     }
-    check_quota(node, db_bytes(&data_dir))
+    let quota = check_quota(node, db_bytes(&data_dir))?;
+    Ok(quota.into_iter().chain(v2_warning(node, None)).collect())
+}
+
+/// Checks the space and the quota for a restore of `source`. Returns warnings.
+pub(crate) fn check_source(node: &LocalNode, source: &RestoreSource) -> Result<Vec<String>> {
+    // If the data cannot be read, verification reports why.
+    let db_bytes = source
+        .restored_bytes(&NoopMonitor)
+        .unwrap_or(source.data_bytes);
+    check_space_for_member(node, db_bytes)?;
+    let quota = check_quota(node, db_bytes)?;
+    let v2 = v2_warning(node, source.record.as_ref());
+    Ok(quota.into_iter().chain(v2).collect())
+}
+
+fn v2_warning(node: &LocalNode, backup: Option<&BackupMetadata>) -> Option<String> {
+    let (data_dir, wal_dir) = node.old_data_dirs();
+    let mut notes = backup.iter().flat_map(|backup| &backup.not_backed_up);
+    let is_used =
+        notes.any(|note| note == V2_DATA_NOTE) || member_uses_v2(&data_dir, wal_dir.as_deref());
+    is_used.then(|| {
+        "data was written through the legacy etcd v2 API, and the restored cluster will have none \
+         of it. Applications that use the v2 API must recreate their keys"
+            .into()
+    })
 }
 
 fn db_bytes(data_dir: &Path) -> u64 {
@@ -397,7 +425,7 @@ pub(crate) async fn check_backup(
     let mut refusals = issues.refusals;
     let mut warnings = issues.warnings;
     warnings.extend(check_certificates(node, now)?);
-    warnings.extend(check_quota(node, source.data_bytes)?);
+    warnings.extend(check_source(node, source)?);
     if let Some(record) = &source.record
         && record.finished_at > now
     {

@@ -5,7 +5,7 @@ use crate::recovery::machine::{BACK_UP, BACKUPS, DB, LAZY_DATABASE, Machine, WAL
 use crate::recovery::workload::{Random, Workload, marker};
 use crate::support::node::{http_get, wait_until};
 use std::os::unix::fs::FileExt;
-use test_support::etcd_binaries::require_default;
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
 
 const NEWEST: &str = "etcd-lifeboat cluster-restore --newest";
 
@@ -360,4 +360,27 @@ fn restore_handles_an_empty_file_and_names_that_are_not_utf8() {
           etcd-lifeboat restore $'s\xff.db' --data-dir $'d\xff' --wal-dir $'w\xff' --output json"
     ));
     assert_eq!(restored["revision"], 21);
+}
+
+/// etcd-io/etcd#6363 and #11679.
+#[test]
+fn the_plan_warns_that_v2_keys_are_lost() {
+    let binaries = require(EtcdMinorVersion(3, 5));
+    let Some(machine) = binaries.and_then(|binaries| Machine::start(&binaries, "--enable-v2"))
+    else {
+        return;
+    };
+    machine.client().put(b"/key", b"value");
+    machine.ok(BACK_UP);
+    let warnings = || {
+        machine.ok("systemctl stop etcd");
+        ["latest", "--from-this-disk"].map(|source| {
+            let plan = machine.ok(&format!("etcd-lifeboat cluster-restore {source} --plan"));
+            plan.contains("v2 API")
+        })
+    };
+    assert_eq!(warnings(), [false; 2]);
+    machine.start_etcd();
+    machine.ok("ETCDCTL_API=2 etcdctl set /old value");
+    assert_eq!(warnings(), [true; 2]);
 }

@@ -240,7 +240,7 @@ fn a_snapshot_can_have_a_path_with_any_bytes() {
 }
 
 #[test]
-fn a_restore_says_whether_a_sha_256_is_missing_or_was_not_compared() {
+fn a_restore_says_whether_a_sha_256_is_missing_or_does_not_match() {
     let Some(binaries) = require_default() else {
         return;
     };
@@ -258,7 +258,9 @@ fn a_restore_says_whether_a_sha_256_is_missing_or_was_not_compared() {
         told(&output)
     };
     let wrong = says(&bytes);
-    assert!(wrong.contains("the SHA-256 check was skipped"), "{wrong}");
+    assert!(wrong.contains("the SHA-256 does not match"), "{wrong}");
+    bytes[last] ^= 1;
+    assert!(!says(&bytes).contains("does not match"));
     let missing = says(&bytes[..bytes.len() - 32]);
     assert!(missing.contains("the file has no SHA-256"), "{missing}");
 }
