@@ -46,6 +46,7 @@ fuzz_target!(|data: &[u8]| {
     let changes = NewClusterOptions {
         members: Some(members),
         revision: Some(1 << 60),
+        origin: Some(Default::default()),
     };
     if apply_cluster_changes(&mut rewrite, &changes).is_err() {
         return;

@@ -153,6 +153,7 @@ pub(crate) fn write_hashes_and_archive(
         not_backed_up: settings.not_backed_up.clone(),
         member: member_metadata(&status, &peers),
         cluster: summary.captured.values().find_map(cluster_metadata),
+        restore: summary.origin.clone(),
         // Set when the backup is published.
         incarnation: None,
         repository_id: None,

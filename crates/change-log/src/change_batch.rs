@@ -13,6 +13,7 @@ use crate::source_database::{IngestError, SourceDatabase, append_stored};
 use etcd_file::FileAccessError;
 use etcd_file::bolt::ElementValue;
 use etcd_file::mvcc::{KeyValue, Revision, RevisionKey};
+use etcd_file::origin::HexId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::Range;
@@ -42,6 +43,7 @@ pub struct SegmentWriteOptions<'w> {
 /// The header fields that the changes themselves do not determine.
 pub(crate) struct SegmentOrigin {
     pub(crate) incarnation: IncarnationId,
+    pub(crate) restore: Option<HexId>,
     pub(crate) marks: Vec<TimestampedRevision>,
     pub(crate) progress: RaftProgress,
 }
@@ -206,6 +208,7 @@ impl Batch {
             cluster_id: format!("{:016x}", origin.incarnation.cluster_id),
             after: self.after.to_string(),
             to: self.to.to_string(),
+            restore: origin.restore,
             marks: origin.marks,
             last: self.last,
             progress: origin.progress,

@@ -10,6 +10,7 @@ use crate::{LogPosition, SegmentName};
 use etcd_file::ScratchFileFactory;
 use etcd_file::bolt::Cursor;
 use etcd_file::mvcc::Revision;
+use etcd_file::origin::HexId;
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -18,6 +19,8 @@ use std::io::{self, Write};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngestStart {
     pub incarnation: IncarnationId,
+    /// See [`SegmentHeader::restore`].
+    pub restore: Option<HexId>,
     /// Everything up to here is in the log, or was compacted before it was read.
     pub after: LogPosition,
     /// The mark at which everything up to `after` had been read. `None` after a compaction gap.
@@ -39,6 +42,7 @@ impl IngestStart {
                 number: number.saturating_add(1),
                 cluster_id,
             },
+            restore: Some(database.restore()),
             after: compacted,
             before: None,
         };
@@ -50,6 +54,7 @@ impl IngestStart {
         }
         Ok(IngestStart {
             incarnation: name.incarnation,
+            restore: fresh.restore,
             after: name.to.max(compacted),
             before: header
                 .marks
@@ -64,6 +69,7 @@ impl IngestStart {
     pub fn after_segment(name: &SegmentName, header: &SegmentHeader) -> Self {
         IngestStart {
             incarnation: name.incarnation,
+            restore: header.restore,
             after: name.to,
             before: header.marks.last().copied(),
         }
@@ -110,6 +116,7 @@ impl IngestStart {
             after = batch.to();
             let origin = SegmentOrigin {
                 incarnation: self.incarnation,
+                restore: self.restore,
                 marks: self.before.into_iter().chain([mark]).collect(),
                 progress: database.progress(),
             };

@@ -96,6 +96,9 @@ impl LogHistory<'_> {
             return Ok(adjacent.next().is_some());
         }
         for (name, segment) in adjacent {
+            if database.is_across_restore(segment.head()) {
+                return Ok(false);
+            }
             if name.to == end {
                 if !database.continues(segment.head())? {
                     return Ok(false);

@@ -10,12 +10,17 @@ const KEYS_TO_COMPARE: usize = 64;
 
 /// Returns whether two databases can be from the same incarnation, or `None` if it cannot be told.
 ///
+/// They must have the same origin record, because a restore can leave the data unchanged.
+///
 /// The later database's newest record at or before the earlier one's revision must be in both. If
 /// compaction has removed all such records, the keys' create revisions are compared instead.
 pub fn is_same_incarnation(
     first: &SourceDatabase<'_>,
     second: &SourceDatabase<'_>,
 ) -> Result<Option<bool>, IngestError> {
+    if first.restore() != second.restore() {
+        return Ok(Some(false));
+    }
     let (first_rev, second_rev) = (first.revision()?, second.revision()?);
     let (later, earlier, revision) = if first_rev < second_rev {
         (second, first, first_rev)

@@ -2,6 +2,7 @@
 
 use crate::segment_name::IncarnationId;
 use crate::{LogPosition, SegmentName};
+use etcd_file::origin::HexId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -48,6 +49,9 @@ pub struct SegmentHeader {
     pub incarnation: u64,
     /// 16 hex digits.
     pub cluster_id: String,
+    /// The ID in the database's origin record, or 0 if it has none. Older versions omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<HexId>,
     pub after: String,
     pub to: String,
     /// The times at which the database was observed. Includes the last one before the segment,

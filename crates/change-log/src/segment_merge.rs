@@ -286,6 +286,7 @@ mod tests {
             progress: RaftProgress::default(),
             records: 0,
             without_base: 0,
+            restore: None,
             left_out: Vec::new(),
             leases: BTreeMap::new(),
         };

@@ -11,6 +11,7 @@ use etcd_file::bolt::{
 };
 use etcd_file::mvcc::bucket_names::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
 use etcd_file::mvcc::{KeyValue, KeyValueDecodeError, ParseRevisionError, Revision, RevisionKey};
+use etcd_file::origin::{HexId, RestoreOrigin};
 use etcd_file::protobuf_wire::first_number;
 use etcd_file::{FileAccessError, ReadAt};
 use std::collections::BTreeMap;
@@ -72,6 +73,7 @@ pub struct SourceDatabase<'f> {
     /// The compaction revision. Earlier changes are missing.
     compacted: i64,
     progress: RaftProgress,
+    restore: HexId,
 }
 
 /// Appends a record as etcd stored it, omitting the value if it is too large.
@@ -112,7 +114,9 @@ impl<'f> SourceDatabase<'f> {
             None => Ok(0),
         };
         let compacted = revision(b"scheduledCompactRev")?.max(revision(b"finishedCompactRev")?);
+        let origin = RestoreOrigin::read(&BoltRewrite::new(&bolt)?)?;
         Ok(SourceDatabase {
+            restore: origin.map(|origin| origin.id).unwrap_or_default(),
             compacted,
             progress: RaftProgress {
                 term: number(b"term").unwrap_or_default(),
@@ -125,6 +129,17 @@ impl<'f> SourceDatabase<'f> {
     /// Returns a cursor over all records, ordered by revision.
     pub(crate) fn records(&self) -> Result<Option<Cursor<'_, 'f>>, IngestError> {
         Ok(self.bolt.cursor(KEY_BUCKET)?)
+    }
+
+    /// Returns the ID in the origin record, or 0 if there is none.
+    pub(crate) fn restore(&self) -> HexId {
+        self.restore
+    }
+
+    /// Returns whether a restore lies between this database and the segment. Their records can
+    /// still match, up to the point that was restored.
+    pub(crate) fn is_across_restore(&self, header: &SegmentHeader) -> bool {
+        header.restore.is_some_and(|id| id != self.restore)
     }
 
     pub fn progress(&self) -> RaftProgress {
@@ -158,7 +173,7 @@ impl<'f> SourceDatabase<'f> {
     ) -> Result<bool, IngestError> {
         let index = |header: &SegmentHeader| header.progress.index;
         let (min, max) = (before.map_or(0, index), index(segment.head()));
-        if !(min..=max).contains(&self.progress.index) {
+        if !(min..=max).contains(&self.progress.index) || self.is_across_restore(segment.head()) {
             return Ok(false);
         }
         let (Some(last), Some(mut records)) = (self.last()?, self.records()?) else {
@@ -195,6 +210,9 @@ impl<'f> SourceDatabase<'f> {
     /// Returns whether this database has the segment's last record, or `None` if it may be
     /// compacted.
     pub fn has_last_record(&self, header: &SegmentHeader) -> Result<Option<bool>, IngestError> {
+        if self.is_across_restore(header) {
+            return Ok(Some(false));
+        }
         let last = Revision {
             main: header.last.revision,
             sub: header.last.sub,
@@ -217,7 +235,7 @@ impl<'f> SourceDatabase<'f> {
         let revisions = i128::from(header.last.revision) - i128::from(revision);
         let revisions = if entries < 0 { -revisions } else { revisions };
         let min = if entries == 0 { -1 } else { 0 };
-        (min..=entries.abs() + 1).contains(&revisions)
+        (min..=entries.abs() + 1).contains(&revisions) && !self.is_across_restore(header)
     }
 
     pub(crate) fn record(

@@ -328,6 +328,7 @@ impl WatchBatch {
         let revisions = self.batch.to().main().saturating_sub(revision);
         let origin = SegmentOrigin {
             incarnation: self.start.incarnation,
+            restore: self.start.restore,
             marks: self.marks,
             progress: RaftProgress {
                 index: progress.index.saturating_add_signed(revisions),

@@ -16,6 +16,7 @@ pub mod keyspace;
 pub mod membership;
 pub mod mvcc;
 pub mod new_cluster;
+pub mod origin;
 pub mod protobuf_wire;
 pub mod raft;
 pub mod roll_forward;

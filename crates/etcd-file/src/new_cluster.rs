@@ -6,6 +6,7 @@ use crate::membership::{NewClusterMember, StoredMember};
 use crate::mvcc::bucket_names::{ALARM_BUCKET, KEY_BUCKET, META_BUCKET, SCHEDULED_COMPACTION};
 use crate::mvcc::startup_checks::{CORRUPT, NO_SPACE, parse_alarm};
 use crate::mvcc::{ParseRevisionError, Revision, RevisionKey};
+use crate::origin::{HexId, RestoreOrigin};
 use serde::Deserialize;
 
 const MEMBERS: &[u8] = b"members";
@@ -37,6 +38,21 @@ pub struct DatabaseInfo {
     pub membership: Option<Membership>,
     /// The target version of a downgrade in progress.
     pub downgrade: Option<String>,
+    /// The record of the last restore by etcd-lifeboat.
+    pub origin: Option<RestoreOrigin>,
+}
+
+impl DatabaseInfo {
+    /// Returns whether this database's origin record names the history of `other` as its parent.
+    pub fn is_restored_from(&self, other: &DatabaseInfo) -> bool {
+        let mut members = other.membership.iter().flat_map(|all| &all.members);
+        self.origin
+            .as_ref()
+            .is_some_and(|RestoreOrigin { parent, .. }| {
+                parent.restore == other.origin.as_ref().map(|origin| origin.id)
+                    && members.any(|member| parent.members.contains(&HexId(member.id)))
+            })
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,6 +141,7 @@ pub fn read_database_info(
         .get(CONSISTENT_INDEX)
         .and_then(|index| index.first_chunk());
     Ok(DatabaseInfo {
+        origin: RestoreOrigin::read(rewrite)?,
         last_record,
         current_revision,
         consistent_index: index.map(|index| u64::from_be_bytes(*index)),
@@ -148,6 +165,8 @@ pub struct NewClusterOptions {
     /// The new cluster's initial revision, which must exceed the last record's. All earlier
     /// revisions are marked as compacted, which forces watchers to relist.
     pub revision: Option<i64>,
+    /// The new origin record. `None` keeps the existing one.
+    pub origin: Option<RestoreOrigin>,
 }
 
 /// Applies `changes`, leaving users, leases, versions, keys and any `CORRUPT` alarm intact.
@@ -163,6 +182,9 @@ pub fn apply_cluster_changes(
     let mut meta = rewrite.read(META_BUCKET)?;
     if let Some(members) = &changes.members {
         set_members(rewrite, &mut meta, members)?;
+    }
+    if let Some(origin) = &changes.origin {
+        origin.write(rewrite)?;
     }
     let mut alarms = rewrite.read(ALARM_BUCKET)?;
     let before = alarms.len();

@@ -9,6 +9,7 @@ pub mod failure_reason;
 pub mod incarnation;
 pub mod metadata;
 pub mod quota;
+pub mod replacement;
 pub mod retention;
 pub mod schedule;
 pub mod scrub;

@@ -3,6 +3,7 @@
 //! Readers ignore unknown fields and new fields are optional, so every version can read the
 //! metadata of every other.
 
+use etcd_file::origin::RestoreOrigin;
 use jiff::Timestamp;
 use kubernetes_objects::encryption_config::EncryptedResources;
 use ring::digest::{Context, SHA256};
@@ -69,6 +70,9 @@ pub struct BackupMetadata {
     /// and for an empty etcd.
     #[serde(rename = "life", default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<String>,
+    /// The snapshot's origin record, if etcd-lifeboat has restored the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreOrigin>,
     /// All cluster members, as known to `member`.
     pub members: Vec<RecordedClusterMember>,
     /// Whether the backup is known to contain every change acknowledged before the run. This

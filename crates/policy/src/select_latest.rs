@@ -1,5 +1,6 @@
 //! Selects the backup to restore when the user has not named one.
 
+use crate::replacement::Replacements;
 use crate::retention::rules::BackupCandidate;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,8 @@ pub struct LatestBackupChoice<'c> {
 }
 
 /// Resolves `latest` to the newest state of the current incarnation once that has lasted a day, and
-/// until then to the backup with the most of the cluster's data.
+/// until then to the backup with the most of the cluster's data. A recorded restore needs no such
+/// guess: it counts immediately, and the incarnations that it replaced are never selected.
 ///
 /// `cluster_uid` returns an ID that lasts as long as a cluster's data. It is called only if there
 /// are several incarnations.
@@ -30,14 +32,18 @@ pub fn select_latest(
     candidates: &[BackupCandidate],
     cluster_uid: impl FnMut(&BackupCandidate) -> Option<String>,
 ) -> Option<LatestBackupChoice<'_>> {
+    let replacements = Replacements::find(candidates);
     let with_data = || {
         candidates
             .iter()
             .filter(|backup| backup.verified && !backup.is_empty())
+            .filter(|backup| !replacements.is_replaced(backup))
     };
     let current = with_data().max_by_key(|backup| backup.order());
-    let settled = current.filter(|_| is_settled(candidates));
-    let plausible = plausible_incarnations(candidates);
+    let settled = current.filter(|current| {
+        replacements.is_replacement(current.incarnation) || is_settled(candidates)
+    });
+    let plausible = plausible_incarnations(candidates, &replacements);
     let best = match settled {
         Some(current) => {
             let siblings = with_data().filter(|backup| backup.incarnation == current.incarnation);
@@ -76,11 +82,18 @@ pub fn select_latest(
     Some(LatestBackupChoice { best, others })
 }
 
-/// Returns the incarnations back to the last one that lasted a day. Older ones are not plausible.
-fn plausible_incarnations(candidates: &[BackupCandidate]) -> BTreeSet<Option<usize>> {
+/// Returns the incarnations back to the last one that lasted a day or began with a recorded
+/// restore. Older ones are not plausible.
+fn plausible_incarnations(
+    candidates: &[BackupCandidate],
+    replacements: &Replacements,
+) -> BTreeSet<Option<usize>> {
     let mut incarnations: BTreeMap<usize, (u64, SignedDuration)> = BTreeMap::new();
     for backup in candidates.iter().filter(|backup| !backup.is_empty()) {
-        let Some(incarnation) = backup.incarnation else {
+        let Some(incarnation) = backup
+            .incarnation
+            .filter(|_| !replacements.is_replaced(backup))
+        else {
             continue;
         };
         let recorded = backup.recorded_incarnation.as_ref();
@@ -96,7 +109,7 @@ fn plausible_incarnations(candidates: &[BackupCandidate]) -> BTreeSet<Option<usi
     let mut plausible = BTreeSet::from([None]);
     for (incarnation, (_, lasted)) in newest_first {
         plausible.insert(Some(incarnation));
-        if lasted >= SETTLED_AFTER {
+        if lasted >= SETTLED_AFTER || replacements.is_replacement(Some(incarnation)) {
             break;
         }
     }
@@ -182,7 +195,11 @@ fn most_complete<'c>(
 pub fn explain_selection(best: &BackupCandidate, candidates: &[BackupCandidate]) -> String {
     let last = candidates.iter().max_by_key(|backup| backup.order());
     let Some(last) = last.filter(|last| last.name != best.name) else {
-        let all = candidates.iter().map(|backup| backup.incarnation).collect();
+        let replacements = Replacements::find(candidates);
+        let all = candidates
+            .iter()
+            .filter(|backup| !replacements.is_replaced(backup));
+        let all = all.map(|backup| backup.incarnation).collect();
         let larger = with_most_data(best, candidates, &all);
         let larger = if larger.name == best.name {
             String::new()
@@ -200,6 +217,8 @@ pub fn explain_selection(best: &BackupCandidate, candidates: &[BackupCandidate])
     };
     let problem = if !last.verified {
         "is not verified".to_string()
+    } else if Replacements::find(candidates).is_replaced(last) {
+        "belongs to a cluster history that a restore has replaced".to_string()
     } else if last.incarnation == best.incarnation && !last.is_empty() {
         format!("contains data only up to revision {}", last.revision)
     } else {
@@ -254,6 +273,7 @@ mod tests {
                 revision: *revision,
                 cluster_uid: None,
                 recorded_incarnation: None,
+                restore: None,
                 keys: 1,
                 consistent_index: None,
                 incarnation: Some(0),
@@ -270,7 +290,11 @@ mod tests {
         all: &[BackupCandidate],
         uid: impl FnMut(&BackupCandidate) -> Option<String>,
     ) -> Option<&BackupCandidate> {
-        most_complete(all, &plausible_incarnations(all), uid)
+        most_complete(
+            all,
+            &plausible_incarnations(all, &Replacements::default()),
+            uid,
+        )
     }
 
     /// Uses the first letter of each name as its cluster UID; `x` means none.

@@ -119,6 +119,7 @@ impl DataDirBuilder {
         let verification = verify_against_source(source, &reader, skip_hash, staging, monitor)?;
         let changes = NewClusterOptions {
             members: Some(plan.members.clone()),
+            origin: Some(plan.origin()),
             revision: plan.target.as_ref().map(|target| target.revision),
         };
         let moved = move_to_recovery_point(source, &reader.file, &copy, staging, monitor)?;

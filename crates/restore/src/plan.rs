@@ -6,6 +6,7 @@ use super::settings::{ClusterIdSeed, RestoreSettings};
 use super::source::RestoreSource;
 use crate::highest_seen_revision::choose_bump_target;
 use crate::metadata_and_cleanup;
+use crate::new_cluster::origin::PlannedOrigin;
 use crate::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
 use crate::new_cluster::token::RestoreId;
 use crate::recovery_target::PointInTimeRevision;
@@ -16,6 +17,7 @@ use disk::progress::ProgressMonitor;
 use disk::scratch_file;
 use etcd_file::membership::{NewClusterMember, cluster_id};
 use etcd_file::new_cluster::DatabaseInfo;
+use etcd_file::origin::RestoreOrigin;
 use etcd_file::snapshot_trailer::sha256;
 use jiff::Timestamp;
 use platform::etcd_version::EtcdVersion;
@@ -135,6 +137,25 @@ impl RestorePlan {
 
     pub fn source(&self) -> &RestoreSource {
         &self.source
+    }
+
+    pub(super) fn origin(&self) -> RestoreOrigin {
+        // Other members share neither this node's random numbers nor, if they are given only the
+        // snapshot file, the backup's metadata.
+        let is_alone = self.members.len() == 1;
+        let seed = match self.settings.identity {
+            ClusterIdSeed::Token(_) if is_alone => &self.settings.id,
+            _ => &self.token,
+        };
+        let planned = PlannedOrigin {
+            source: &self.facts,
+            first_backup: self.source.first_backup().filter(|_| is_alone),
+            seed: seed.as_bytes(),
+            cluster_id: Some(self.cluster_id),
+            start_revision: self.revision(),
+            replaces_parent: self.settings.replaces_parent,
+        };
+        planned.into_record()
     }
 
     /// Returns the initial revision of the restored cluster, including any bump.

@@ -12,10 +12,10 @@ use etcd_file::{LengthLimitedFile, ReadAt};
 use host::archived_node::ArchivedNode;
 use host::control_plane_archive::{read_archive, search_archive};
 use policy::metadata::{BackupMetadata, Level};
-use repository::directory::StoredBackup;
 use repository::directory::block_hashes;
 use repository::directory::file_names::{METADATA_FILE, is_archive_file};
 use repository::directory::stored_backup::MAX_METADATA_BYTES;
+use repository::directory::{StoredBackup, parse_backup_time};
 use repository::verify::checksums::parse_backup_name;
 use repository::verify::extract_snapshot::open_snapshot;
 use repository::verify::snapshot::{find_snapshot_file, verify_additional_files};
@@ -114,6 +114,12 @@ impl RestoreSource {
             info.current_revision = point.revision;
         }
         Ok(info)
+    }
+
+    /// Returns the name of the source's incarnation, if it has metadata.
+    pub(super) fn first_backup(&self) -> Option<String> {
+        let name = self.record.as_ref()?.incarnation.clone();
+        name.filter(|name| parse_backup_time(name).is_some())
     }
 
     /// Returns the cluster members that etcd would be able to decode.

@@ -7,6 +7,7 @@ use super::settings::ObservedRevisionSources;
 use super::source::RestoreSource;
 use crate::copy_database::clone_or_copy;
 use crate::highest_seen_revision::choose_bump_target;
+use crate::new_cluster::origin::PlannedOrigin;
 use crate::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
 use crate::point_in_time::roll_database::move_to_recovery_point;
 use crate::verify::{VerificationMethod, verify_against_source};
@@ -89,7 +90,17 @@ pub fn write_standalone_snapshot(
         let reader = copy.open_reader(source)?;
         let file = &copy.file;
         let verification = verify_against_source(source, &reader, skip_hash_check, dir, monitor)?;
+        let origin = PlannedOrigin {
+            source: &info,
+            first_backup: source.first_backup(),
+            // Each member may create its own copy of the file.
+            seed: &source.trailer.unwrap_or_default(),
+            cluster_id: None,
+            start_revision: revision,
+            replaces_parent: source.replaces_parent,
+        };
         let changes = NewClusterOptions {
+            origin: Some(origin.into_record()),
             members: None,
             revision: target.as_ref().map(|target| target.revision),
         };

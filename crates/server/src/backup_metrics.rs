@@ -340,7 +340,10 @@ impl ServerStatus {
                 flag(newest.archive_missing.is_empty() && !self.has_wrong_token())
             }),
         )?;
-        let previous = self.inventory.recent_previous_cluster(Timestamp::now());
+        let previous = self
+            .inventory
+            .recent_previous_clusters(Timestamp::now())
+            .next();
         out.gauge(
             "cluster_changed",
             "Whether etcd was reset or restored in the last 7 days and backups taken before \

@@ -23,6 +23,8 @@ use disk::progress::{NoopMonitor, SharedMonitor};
 use etcd_client::watch::WatchError;
 use etcd_client::{MemberClient, MemberError, MemberStatus};
 use jiff::Timestamp;
+use policy::metadata::BackupMetadata;
+use policy::replacement::HexId;
 use repository::change_log::ChangeLog;
 use repository::change_log::ChangeLogError;
 use repository::change_log::ChangeLogEvent;
@@ -101,7 +103,9 @@ impl ChangeFeedConnection {
         let backlog = self.watch(Some(last.revision)).await?;
         let continuity = WatchContinuityCheck::replaying(last, start.after);
         let end = Some((start.incarnation, start.after));
-        Ok(self.into_follower(backlog, continuity, start, end))
+        let mut follower = self.into_follower(backlog, continuity, start, end);
+        follower.assumed_restore = start.restore;
+        Ok(follower)
     }
 
     /// Continues the log from a snapshot, which is stored in `repository` temporarily.
@@ -155,6 +159,7 @@ impl ChangeFeedConnection {
             end,
             started_at: Instant::now(),
             live_after: None,
+            assumed_restore: None,
             has_leader: true,
             failed_lease_lookup: None,
             is_disconnected: false,
@@ -192,6 +197,8 @@ pub struct ChangeFeedFollower {
     /// The cluster's revision when the member last rejoined it. The member may apply changes up to
     /// this revision long after they were made. `None` while the member may be partitioned.
     live_after: Option<i64>,
+    /// The origin record that a replay took over from the log. A watch cannot read etcd's own.
+    assumed_restore: Option<HexId>,
     /// Only the leader can answer lease lookups.
     has_leader: bool,
     /// When the last lease lookup failed, and why.
@@ -210,6 +217,15 @@ impl ChangeFeedFollower {
     /// Returns the incarnation that new changes are logged in.
     pub fn incarnation(&self) -> IncarnationId {
         self.batch.start().incarnation
+    }
+
+    /// Fails if `newest` shows a restore that the watch may have missed. A replay notices nothing if
+    /// etcd was restored to the end of the log with the same cluster ID.
+    pub fn check_origin(&self, newest: &BackupMetadata) -> Result<(), ChangeLogError> {
+        match self.assumed_restore.zip(newest.restore.as_ref()) {
+            Some((assumed, origin)) if assumed != origin.id => Err(ChangeLogError::NeedsSnapshot),
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether etcd's history has a break that no segment records yet. A gap or a new

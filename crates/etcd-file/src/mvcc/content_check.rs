@@ -12,6 +12,7 @@ use crate::mvcc::key_history_check::ChainChecker;
 use crate::mvcc::key_value::CapturedKeyValues;
 use crate::mvcc::startup_checks;
 use crate::mvcc::startup_checks::{CORRUPT, NO_SPACE};
+use crate::origin::{MAX_ORIGIN_BYTES, ORIGIN_BUCKET, ORIGIN_KEY, RestoreOrigin};
 use crate::{FileAccessError, ScratchFileFactory};
 use crc32c::crc32c_append;
 
@@ -49,6 +50,8 @@ pub struct ContentSummary {
     pub is_out_of_space: bool,
     /// The size of the pages in use, which is what remains after defragmentation.
     pub in_use_bytes: u64,
+    /// The record of the last restore by etcd-lifeboat.
+    pub origin: Option<RestoreOrigin>,
     /// The newest values of the requested keys.
     pub captured: CapturedKeyValues,
     /// Marks the records that hold live values, for HashKV.
@@ -90,6 +93,7 @@ enum Bucket {
     Auth,
     AuthUsers,
     AuthRoles,
+    Origin,
     Other,
 }
 
@@ -415,6 +419,7 @@ impl BucketVisitor for ContentChecker<'_> {
             b"auth" => Bucket::Auth,
             b"authUsers" => Bucket::AuthUsers,
             b"authRoles" => Bucket::AuthRoles,
+            ORIGIN_BUCKET => Bucket::Origin,
             _ => Bucket::Other,
         };
         self.bucket_name = name.to_vec();
@@ -440,7 +445,10 @@ impl BucketVisitor for ContentChecker<'_> {
             Bucket::Key => self.record(&mut entry)?,
             Bucket::Meta => self.meta(&entry),
             Bucket::Members => self.member(&entry),
-            Bucket::Other => {}
+            Bucket::Origin if entry.key == ORIGIN_KEY && len <= MAX_ORIGIN_BYTES => {
+                self.summary.origin = RestoreOrigin::parse(&entry.value.read_all()?);
+            }
+            Bucket::Origin | Bucket::Other => {}
             other => self.check_startup_value(other, &mut entry)?,
         }
         Ok(())

@@ -2,12 +2,15 @@
 //!
 //! This is the only inference in the catalog. The members of a cluster cannot share an identifier,
 //! because they could exchange it only through etcd, and a clone would inherit it.
+//! Where a restore has recorded its origin, [`policy::replacement`] overrides the inference.
 
 use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::node_history::{NodeHistory, chain};
 use crate::catalog::segment::LineageSegment;
 use jiff::{SignedDuration, Timestamp};
+use policy::replacement::{HexId, HistorySummary, RestoreOrigin, recorded_restores};
 use policy::select_latest::SETTLED_AFTER;
+use repository::directory::format_backup_name;
 use std::cmp::Reverse;
 
 /// A node uploads only if its clock is within five minutes of the object store's.
@@ -31,6 +34,10 @@ pub struct ClusterHistory {
     pub number: usize,
     pub nodes: Vec<NodeHistory>,
     pub successor: Option<Succession>,
+    /// The ID of the history that replaced this one according to its origin record.
+    pub(super) replaced_by: Option<usize>,
+    /// The ID of the history that this one was restored from, and their last shared revision.
+    pub(super) shared_past: Option<(usize, i64)>,
 }
 
 /// A node history with the cluster history that it belongs to.
@@ -58,6 +65,8 @@ impl Catalog {
             number,
             nodes,
             successor: None,
+            replaced_by: None,
+            shared_past: None,
         });
         let histories = histories.collect();
         let mut catalog = Catalog { histories };
@@ -68,7 +77,45 @@ impl Catalog {
                 }
             }
         }
+        catalog.apply_origin_records();
         catalog
+    }
+
+    fn apply_origin_records(&mut self) {
+        let with_data = self.histories.iter().filter(|own| !own.is_empty());
+        let summaries = with_data.map(|own| (own.id, own.summary())).collect();
+        let restores = recorded_restores(&summaries, &|old, new| {
+            let both = self.histories.get(old).zip(self.histories.get(new));
+            both.is_some_and(|(old, new)| self.leads_to(old, new) && old.shares_node(new))
+        });
+        for restore in restores {
+            let Some((earlier, [new, ..])) = self.histories.split_at_mut_checked(restore.child)
+            else {
+                continue;
+            };
+            new.shared_past = restore.shared_past;
+            let succession = Succession {
+                at: new.start(),
+                by: new.id,
+                may_continue: false,
+            };
+            for old in earlier
+                .iter_mut()
+                .filter(|old| restore.replaced.contains(&old.id))
+            {
+                old.replaced_by.get_or_insert(new.id);
+                old.successor.get_or_insert(succession);
+            }
+        }
+    }
+
+    /// Returns the restored history that replaced `old`, the one that replaced that, and so on.
+    pub(super) fn replacements(
+        &self,
+        old: &ClusterHistory,
+    ) -> impl Iterator<Item = &ClusterHistory> {
+        let next = |old: &ClusterHistory| self.histories.get(old.replaced_by?);
+        std::iter::successors(next(old), move |old| next(old))
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = Member<'_>> + Clone {
@@ -91,15 +138,14 @@ impl Catalog {
         self.successors(old).last().unwrap_or(old)
     }
 
-    /// Returns the histories that should still be growing. A restore onto new machines names no
-    /// predecessor, so a history also counts as over if its cluster reappeared after its end. That is
-    /// not certain enough for selecting or pruning backups.
+    /// Returns the histories that should still be growing. Another tool's restore onto new machines
+    /// names no predecessor, so a history also counts as over if its cluster reappeared after its
+    /// end. That is not certain enough for selecting or pruning backups.
     pub fn expected_to_upload(&self) -> Vec<&ClusterHistory> {
         let has_moved = |old: &ClusterHistory| {
-            let mut later = self
-                .histories
-                .iter()
-                .filter(|new| new.start() > end(&old.nodes) && new.id > old.id);
+            let mut later = self.histories.iter().filter(|new| {
+                new.start() > end(&old.nodes) && new.id > old.id && !new.may_be_test_of(old)
+            });
             later.any(|new| {
                 pairs(&old.nodes, &new.nodes).any(|(a, b)| a.uid().is_some() && a.uid() == b.uid())
             })
@@ -152,7 +198,10 @@ impl Catalog {
                     by,
                     may_continue: node.may_continue(old),
                 };
-                if history.id < by && end(&history.nodes) < succession.at {
+                if history.id < by
+                    && end(&history.nodes) < succession.at
+                    && !new.may_be_test_of(history)
+                {
                     found.push((history.id, succession));
                 }
             }
@@ -208,6 +257,42 @@ impl ClusterHistory {
 
     pub(super) fn start(&self) -> Timestamp {
         start(&self.nodes)
+    }
+
+    /// Members agree on the record, unless only some were given `--replaces`.
+    fn origin(&self) -> Option<&RestoreOrigin> {
+        let origins = self.nodes.iter().filter_map(NodeHistory::origin);
+        origins.max_by_key(|origin| origin.replaces_parent)
+    }
+
+    fn summary(&self) -> HistorySummary<'_, Timestamp> {
+        let segments = || self.nodes.iter().flat_map(NodeHistory::segments);
+        let members = segments().filter_map(|own| HexId::parse(own.source.member.as_ref()?));
+        let began = segments().filter_map(|own| own.label()?.began);
+        HistorySummary {
+            origin: self.origin(),
+            cluster_id: self.nodes.first().map(|node| HexId(node.cluster_id())),
+            uid: self.nodes.iter().find_map(NodeHistory::uid),
+            members: members.collect(),
+            first_backups: began.map(format_backup_name).collect(),
+            start: self.start(),
+            end: end(&self.nodes),
+        }
+    }
+
+    /// Returns whether a node of `new` has the name or the disk of one of this history's nodes.
+    fn shares_node(&self, new: &Self) -> bool {
+        pairs(&self.nodes, &new.nodes)
+            .any(|(old, new)| old.shares_node(new) || new.parent == Some(old.id))
+    }
+
+    /// Returns whether this history was restored onto other nodes than those of `old`, without the
+    /// intent to replace anything.
+    fn may_be_test_of(&self, old: &Self) -> bool {
+        let origin = self
+            .origin()
+            .filter(|own| Some(own.id) != old.origin().map(|old| old.id));
+        origin.is_some_and(|origin| !origin.replaces_parent) && !old.shares_node(self)
     }
 
     /// Handles two histories that a running one outlasts: that of a member that never had a quorum,

@@ -8,7 +8,8 @@
 //! The simulation in `tests/integration/simulation` checks these invariants:
 //!
 //! - What is unknown forms a history of its own. It is neither skipped nor joined to a known one.
-//! - No row, fallback or search for a revision leaves a history. Filters apply afterward.
+//! - No row or fallback leaves a history, and a search for a revision does so only for the past that
+//!   an origin record shows to be shared. Filters apply afterward.
 //! - A question offers the last backup of each node, so a wrong grouping hides nothing.
 
 pub mod backups;

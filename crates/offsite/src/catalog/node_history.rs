@@ -5,6 +5,7 @@ use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::segment::LineageSegment;
 use crate::format::{LineageLabel, OffsiteObjectKey, QuorumPoint, UploadLineageId};
 use jiff::{SignedDuration, Timestamp};
+use policy::replacement::{HexId, RestoreOrigin};
 
 #[derive(Debug)]
 pub struct NodeHistory {
@@ -55,6 +56,15 @@ impl NodeHistory {
         self.tip.source.cluster.as_ref()
     }
 
+    pub(super) fn origin(&self) -> Option<&RestoreOrigin> {
+        self.segments()
+            .find_map(|own| own.label()?.restore.as_ref())
+    }
+
+    pub(super) fn restore_id(&self) -> Option<HexId> {
+        self.origin().map(|origin| origin.id)
+    }
+
     pub(super) fn identity(&self) -> (u64, Option<&String>) {
         (self.cluster_id(), self.uid())
     }
@@ -102,7 +112,10 @@ impl NodeHistory {
     /// by at most `skew`.
     pub(super) fn conflicts_with(&self, other: &Self, skew: SignedDuration) -> bool {
         let labels = self.label().zip(other.label());
+        // Members that ran together can have different records, if each was given its own snapshot.
+        let restores = self.restore_id().zip(other.restore_id());
         self.cluster_id() != other.cluster_id()
+            || restores.is_some_and(|(a, b)| a != b) && !self.overlaps(other)
             || self.uid().zip(other.uid()).is_some_and(|(a, b)| a != b)
             || self.tip.source.member.is_some() != other.tip.source.member.is_some()
             || self.is_empty() != other.is_empty()
@@ -135,6 +148,7 @@ impl NodeHistory {
         };
         self.after.is_none()
             && !old.has_ended
+            && self.restore_id() == old.restore_id()
             && !self.conflicts_with(old, SignedDuration::ZERO)
             && self.backups().all(|own| own.reached >= old.last().reached)
             && self.label().zip(old.label()).is_none_or(has_same_data)

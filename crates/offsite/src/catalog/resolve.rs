@@ -16,8 +16,10 @@ pub struct BackupRequest<'r> {
     pub filter: OffsiteFilter<'r>,
     /// The backup's name, optionally with the `-rREVISION` suffix of its object key.
     pub name: Option<&'r str>,
+    /// Selects the history that was current at this time, and ignores later backups.
     pub not_after: Option<Timestamp>,
-    /// The highest acceptable revision. It has no influence on which history is selected.
+    /// The highest acceptable revision. It refers to the current history, including the past that
+    /// this shares with the histories that it was restored from.
     pub not_above: Option<i64>,
 }
 
@@ -62,6 +64,77 @@ impl Catalog {
     }
 
     pub fn resolve(&self, request: &BackupRequest<'_>) -> Resolution<'_> {
+        let resolution = match request.not_after.filter(|_| request.name.is_none()) {
+            Some(time) => self.resolve_at(request, time),
+            None => self.resolve_latest(request),
+        };
+        match resolution {
+            Resolution::Answer(entry) => {
+                Resolution::Answer(self.search_shared_past(request, entry).unwrap_or(entry))
+            }
+            Resolution::RecentlyReplaced(mut choices) => {
+                for entry in &mut choices {
+                    *entry = self.search_shared_past(request, *entry).unwrap_or(*entry);
+                }
+                Resolution::RecentlyReplaced(choices)
+            }
+            other => other,
+        }
+    }
+
+    /// Selects the history that was current at `time`. If that has no backup so early, the answer
+    /// is its predecessor, and [`Self::excluded_alternative`] reports that.
+    fn resolve_at(&self, request: &BackupRequest<'_>, time: Timestamp) -> Resolution<'_> {
+        let mut entries = self.ranked(request);
+        let mut offered = BTreeSet::new();
+        entries.retain(|entry| offered.insert(entry.node.id));
+        let all = entries.clone();
+        let is_matching = |new: &ClusterHistory| all.iter().any(|own| own.history.id == new.id);
+        entries.retain(|CatalogEntry { history, .. }| {
+            let mut later = self.successors(history).chain(self.replacements(history));
+            history.successor.is_none_or(|next| time < next.at) || !later.any(is_matching)
+        });
+        // An empty etcd counts only if nothing else was running.
+        if entries.iter().any(|entry| !entry.history.is_empty()) {
+            entries.retain(|entry| !entry.history.is_empty());
+        }
+        let mut twins = all.clone();
+        twins.retain(|other| {
+            members(&entries).any(|node| node.is_twin_of(other.node))
+                && entries.iter().all(|own| own.node.id != other.node.id)
+        });
+        entries.extend(twins);
+        entries.sort_by_key(|entry| Reverse(entry.history.id));
+        match entries.first().zip(entries.last()) {
+            None => Resolution::NotFound,
+            Some((best, last)) if best.history.id == last.history.id => Resolution::Answer(*best),
+            Some(_) => Resolution::Ambiguous(entries),
+        }
+    }
+
+    /// Goes back from `entry` through the parents that share the requested revision, until one has a
+    /// backup at or below it.
+    fn search_shared_past<'c>(
+        &'c self,
+        request: &BackupRequest<'_>,
+        mut entry: CatalogEntry<'c>,
+    ) -> Option<CatalogEntry<'c>> {
+        let revision = request.not_above.filter(|_| request.name.is_none())?;
+        // A parent always started before its child, so this ends.
+        while self.download_order(request, entry).is_empty() {
+            let (parent, _) = entry
+                .history
+                .shared_past
+                .filter(|(_, last)| revision <= *last)?;
+            entry = self
+                .ranked(request)
+                .into_iter()
+                .find(|own| own.history.id == parent)?;
+        }
+        Some(entry)
+    }
+
+    fn resolve_latest(&self, request: &BackupRequest<'_>) -> Resolution<'_> {
         let mut entries = self.ranked(request);
         if request.name.is_none() && entries.iter().any(|entry| !entry.history.is_empty()) {
             entries.retain(|entry| !entry.history.is_empty());
@@ -70,9 +143,18 @@ impl Catalog {
         best.sort_by_key(|entry| entry.history.id);
         best.dedup_by_key(|entry| entry.history.id);
         let matching: BTreeSet<_> = best.iter().map(|entry| entry.history.id).collect();
+        let is_replaced = |old: &ClusterHistory| {
+            request.name.is_none() && self.replacements(old).any(|new| matching.contains(&new.id))
+        };
+        entries.retain(|entry| !is_replaced(entry.history));
+        // What preceded a replaced history can still be offered, but is never the default.
+        best.retain(|entry| !is_replaced(entry.history));
+        let precedes_restore =
+            |entry: &CatalogEntry<'_>| self.successors(entry.history).any(is_replaced);
         let is_current = |entry: &&CatalogEntry<'_>| {
             let mut successors = self.successors(entry.history);
-            request.name.is_some() || !successors.any(|new| matching.contains(&new.id))
+            request.name.is_some()
+                || !successors.any(|new| matching.contains(&new.id) || is_replaced(new))
         };
         // Ages count up to the cluster's newest backup, so an outage does not change the answer.
         let mut newest = BTreeMap::new();
@@ -85,7 +167,9 @@ impl Catalog {
             let times = now.zip(self.replaced_at(entry.history));
             times.is_none_or(|(now, replaced)| now.duration_since(replaced) < period)
         };
-        let is_open = |own: &CatalogEntry<'_>| is_current(&own) || is_within(own, SETTLED_AFTER);
+        let is_open = |own: &CatalogEntry<'_>| {
+            is_current(&own) || is_within(own, SETTLED_AFTER) && !precedes_restore(own)
+        };
         let open: Vec<_> = best.iter().copied().filter(is_open).collect();
         let has_twin = |node: &NodeHistory| members(&best).any(|other| node.is_twin_of(other));
         let default = match open.as_slice() {
@@ -94,7 +178,11 @@ impl Catalog {
             [only] => Some(*only),
             _ if open.iter().filter(is_current).count() > 1 => None,
             _ if members(&open).any(|node| node.label().is_none()) => None,
-            _ => self.with_most_data(&best),
+            _ => {
+                let mut plausible = best.clone();
+                plausible.retain(|entry| !precedes_restore(entry));
+                self.with_most_data(&plausible)
+            }
         };
         let is_default = |entry: &CatalogEntry<'_>| {
             default.is_some_and(|default| default.history.id == entry.history.id)
@@ -153,14 +241,28 @@ impl Catalog {
         chosen: CatalogEntry<'_>,
     ) -> Option<&OffsiteBackup> {
         let (own, mut offered) = (chosen.history, self.ranked(request));
-        offered.retain(|entry| !entry.history.is_empty());
+        // A time can select an etcd that had just been reset, without offering anything else.
+        offered.retain(|entry| !entry.history.is_empty() && !own.is_empty());
         let offered: BTreeSet<_> = offered.iter().map(|entry| entry.history.id).collect();
+        if let Some(time) = request.not_after
+            && own.is_previous()
+            && own.successor.is_some_and(|next| next.at <= time)
+            && let Some(current) = self
+                .successors(own)
+                .filter(|new| new.start() <= time)
+                .last()
+            && !current.backups().any(|backup| request.is_in_time(backup))
+        {
+            return current.backups().min_by_key(|backup| backup.created);
+        }
         let others = self.nodes().filter(|(other, node)| {
             let is_later = other.id > own.id
                 && (node.cluster_id() == chosen.node.cluster_id() || self.leads_to(own, other));
             // A clone that uploads first takes over the original's lineage ID.
             let is_clone = node.is_fork && node.parent == Some(chosen.node.id);
-            let is_open = self.first_open(other).id == other.id && self.leads_to(other, own);
+            let is_open = self.first_open(other).id == other.id
+                && self.leads_to(other, own)
+                && other.replaced_by.is_none();
             !offered.contains(&other.id) && (is_later || is_clone || is_open)
         });
         let backups = others.flat_map(|(other, _)| other.backups());
@@ -184,8 +286,8 @@ impl Catalog {
         entries
     }
 
-    /// Makes the one guess that remains: on the first day after a reset or restore, scripts get the
-    /// same history as they would from local backups.
+    /// Makes the one guess that remains: on the first day after an unrecorded reset or restore,
+    /// scripts get the same history as they would from local backups.
     fn with_most_data<'c>(&self, best: &[CatalogEntry<'c>]) -> Option<CatalogEntry<'c>> {
         let candidates = (0..).zip(best).filter_map(|(sequence, entry)| {
             let mut line = std::iter::once(entry.history).chain(self.successors(entry.history));

@@ -9,6 +9,7 @@ use crate::format::short_hash::short_sha256;
 use jiff::Timestamp;
 use policy::incarnation::fit_one_raft_log;
 use policy::metadata::BackupMetadata;
+use policy::replacement::{HexId, RestoreOrigin};
 use repository::directory::parse_backup_time;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +41,9 @@ pub struct LineageLabel {
     /// The Raft index.
     pub index: Option<u64>,
     pub keys: u64,
+    /// The backup's origin record. Older versions omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreOrigin>,
 }
 
 /// A time at which the whole cluster was at or below a revision.
@@ -66,6 +70,7 @@ impl LineageLabel {
             revision,
             index: record.snapshot.consistent_index.filter(|index| *index > 0),
             keys: record.snapshot.total_keys,
+            restore: record.restore.clone(),
             ..LineageLabel::default()
         }
     }
@@ -99,6 +104,10 @@ impl LineageLabel {
             self.after = Some(last.manifest.clone());
         }
         self
+    }
+
+    pub(crate) fn restore_id(&self) -> Option<HexId> {
+        self.restore.as_ref().map(|origin| origin.id)
     }
 
     /// Returns whether both backups can be states of one Raft log.
@@ -153,6 +162,7 @@ impl LabeledUpload {
             _ => {
                 has_advanced
                     && next.cluster == last.cluster
+                    && next.restore_id() == last.restore_id()
                     && next.fits_raft_log(last)
                     && next.keys >= last.keys / 2
             }

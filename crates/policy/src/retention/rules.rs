@@ -3,6 +3,7 @@
 //! The last backup of a lost cluster may be all that remains of it, so backups of its replacement
 //! must not displace it. [`crate::incarnation`] assigns backups to incarnations.
 
+use etcd_file::origin::RestoreOrigin;
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -72,6 +73,8 @@ pub struct BackupCandidate {
     /// The UID of the Kubernetes cluster, if recorded.
     pub cluster_uid: Option<String>,
     pub recorded_incarnation: Option<RecordedIncarnation>,
+    /// The origin record in the metadata.
+    pub restore: Option<RestoreOrigin>,
     pub keys: u64,
     /// The Raft index of the last applied entry, if known.
     pub consistent_index: Option<u64>,

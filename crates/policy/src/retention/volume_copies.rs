@@ -126,6 +126,7 @@ mod tests {
                 revision: 1,
                 cluster_uid: None,
                 recorded_incarnation: None,
+                restore: None,
                 keys: 1,
                 consistent_index: None,
                 incarnation: Some(0),

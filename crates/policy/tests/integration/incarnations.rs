@@ -252,6 +252,7 @@ impl World {
             revision: content.revision,
             cluster_uid: None,
             recorded_incarnation: None,
+            restore: None,
             keys: 1,
             consistent_index: Some(content.index),
             incarnation: Some(0),

@@ -26,6 +26,7 @@ fn candidate(
         revision: 10 + sequence as i64,
         cluster_uid: None,
         recorded_incarnation: None,
+        restore: None,
         keys: 1,
         consistent_index: None,
         incarnation: Some(0),

@@ -39,6 +39,7 @@ impl Repository {
             revision: sequence as i64,
             cluster_uid: None,
             recorded_incarnation: None,
+            restore: None,
             keys: 1,
             consistent_index: None,
             incarnation: Some(0),

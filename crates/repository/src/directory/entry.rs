@@ -123,6 +123,7 @@ pub fn candidate_from_metadata(name: &str, record: &BackupMetadata) -> BackupCan
                 first: first.clone(),
                 since: parse_backup_time(first).unwrap_or(record.started_at),
             }),
+        restore: record.restore.clone(),
         keys: record.snapshot.total_keys,
         consistent_index: record.snapshot.consistent_index.filter(|index| *index > 0),
         incarnation: Some(0),

@@ -475,9 +475,10 @@ fn last_attempt_status(view: &ServerStatus) -> Option<Attempt> {
 /// The limit set by the CRD.
 const MAX_PREVIOUS_CLUSTERS: usize = 8;
 
-/// Returns the notice of a recent reset or restore, which ranks below actual failures.
+/// Returns the notice of a recent, unrecorded reset or restore, which ranks below actual failures.
 fn cluster_changed(view: &ServerStatus) -> Option<String> {
-    let previous = view.inventory.recent_previous_cluster(Timestamp::now())?;
+    let mut recent = view.inventory.recent_previous_clusters(Timestamp::now());
+    let previous = recent.find(|previous| !previous.is_replaced)?;
     Some(format!(
         "etcd was reset or restored. If this was unintended, run `etcd-lifeboat cluster-restore` \
          on this node to see your recovery options. The last backup taken before the reset or \

@@ -4,6 +4,7 @@ use crate::backup_plan::{DEFAULT_ORIGIN, ScheduleAndRetention};
 use crate::supervisor::locked;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::BackupMetadata;
+use policy::replacement::Replacements;
 use policy::retention::tiers::TieredBackupCost;
 use policy::schedule::freshness::{Freshness, evaluate_freshness};
 use repository::change_log::ChangeLogCoverage;
@@ -171,11 +172,14 @@ impl Inventory {
         evaluate_freshness(schedule, zone, newest, newest.unwrap_or(now), now)
     }
 
-    /// Returns a previous cluster that ended recently, if there is one.
-    pub(crate) fn recent_previous_cluster(&self, now: Timestamp) -> Option<&PreviousCluster> {
+    /// Returns the previous clusters that ended recently.
+    pub(crate) fn recent_previous_clusters(
+        &self,
+        now: Timestamp,
+    ) -> impl Iterator<Item = &PreviousCluster> {
         self.previous_clusters
             .iter()
-            .find(|previous| now.duration_since(previous.ended) < REPORT_PERIOD)
+            .filter(move |previous| now.duration_since(previous.ended) < REPORT_PERIOD)
     }
 }
 
@@ -189,6 +193,8 @@ pub(crate) struct PreviousCluster {
     /// A description of the incarnation for the user.
     pub(crate) description: String,
     pub(crate) ended: Timestamp,
+    /// Whether a recorded restore replaced it, which shows that its end was intended.
+    pub(crate) is_replaced: bool,
 }
 
 /// Caches the previous clusters by the list of backup names, which determines them.
@@ -211,11 +217,16 @@ impl PreviousClusterCache {
         if cache.0 != names
             && let Ok(timeline) = Timeline::load(repository, entries)
         {
+            let mut replaced = repository.candidates(entries, &|| ());
+            let replacements = Replacements::find(&replaced);
+            replaced.retain(|backup| replacements.is_replaced(backup));
             let incarnations = timeline.incarnations().into_iter();
             let ended = incarnations.filter(|(_, incarnation)| !incarnation.is_running);
             let previous = ended.filter_map(|(_, incarnation)| {
+                let backup = incarnation.newest.clone()?;
                 Some(PreviousCluster {
-                    backup: incarnation.newest.clone()?,
+                    is_replaced: replaced.iter().any(|own| own.name == backup),
+                    backup,
                     description: incarnation.to_string(),
                     ended: incarnation.until,
                 })

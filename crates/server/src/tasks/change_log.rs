@@ -188,6 +188,9 @@ impl ChangeLogTask<'_> {
             let Some(follower) = &mut state.follower else {
                 break;
             };
+            if let Some(newest) = self.state.newest_backup() {
+                follower.check_origin(&newest.record)?;
+            }
             follower.set_excluded_prefixes(self.state.change_log_exclusions());
             let interval = self
                 .state

@@ -99,6 +99,7 @@ impl SyntheticLog {
             progress: RaftProgress::default(),
             records: 0,
             without_base: 0,
+            restore: None,
             left_out: Vec::new(),
             leases: BTreeMap::new(),
         };

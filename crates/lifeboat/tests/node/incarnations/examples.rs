@@ -5,6 +5,8 @@
 //! are defined in the `scenario` module.
 
 use crate::incarnations::scenario::{ClusterScenario, DAY, HOUR};
+use crate::support::node::restore::restored;
+use crate::support::node::text;
 use jiff::Timestamp;
 
 /// Builds a cluster that lost changes when etcdutl restored its first backup. At the returned time,
@@ -524,4 +526,33 @@ fn previous_cluster_is_forgotten_only_on_request() {
     assert!(story.refuses(&["prune-backups", "--forget", &running]));
     assert!(dir.join(&running).exists());
     story.end();
+}
+
+#[test]
+fn restore_to_a_point_after_the_newest_backup_abandons_the_later_changes() {
+    let Some(mut story) = ClusterScenario::begin_without_kubernetes() else {
+        return;
+    };
+    // The same token gives both restored clusters the same IDs.
+    let token = "--initial-cluster-token=fixed";
+    story.put("web", "old");
+    story.back_up();
+    story.restore_with_lifeboat(&["latest", token]);
+    story.back_up();
+    for value in ["good", "broken"] {
+        story.put("web", value);
+        story.read_changes();
+    }
+    story.restore_with_lifeboat(&["latest", "--at-revision=3", token]);
+    story.back_up();
+    let repository = story.repository();
+    let data = repository.with_extension("restored");
+    let result = restored(&[
+        "--newest",
+        "--backup-dir",
+        text(&repository),
+        "--data-dir",
+        text(&data),
+    ]);
+    assert_eq!(result["revision"], 3);
 }

@@ -8,5 +8,6 @@ mod fixture;
 mod lost_objects;
 mod manual;
 mod previous_cluster;
+mod restored_history;
 mod round_trip;
 mod server;

@@ -201,13 +201,11 @@ fn the_data_directory_is_that_of_etcdutl(
 
     let (ours_db, theirs_db) = (ours.join("member/snap/db"), theirs.join("member/snap/db"));
     assert_eq!(buckets(&ours_db), buckets(&theirs_db));
-    let hash = |db: &Path| {
+    for db in [&ours_db, &theirs_db] {
         let output = lifeboat(&["verify", "--level=content", "--output=json", text(db)]);
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(report["ok"], true, "{report:#}");
-        report["hash"].clone()
-    };
-    assert_eq!(hash(&ours_db), hash(&theirs_db));
+    }
     assert_eq!(
         records(&ours.join("member/wal")),
         records(&theirs.join("member/wal"))

@@ -2,5 +2,6 @@
 
 mod data_dir;
 mod faults;
+mod origin;
 mod quota;
 mod sources;

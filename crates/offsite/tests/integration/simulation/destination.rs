@@ -6,6 +6,7 @@ use offsite::catalog::backups::{OffsiteBackup, correct_creation_times};
 use offsite::catalog::prune_rules::RequiredPacks;
 use offsite::catalog::segment::{Provenance, group_by_lineage, split_lineage};
 use offsite::format::{LineageLabel, OffsiteObjectKey};
+use policy::replacement::RestoreOrigin;
 use std::collections::BTreeSet;
 
 /// The true state of an etcd.
@@ -24,6 +25,9 @@ pub(super) struct EtcdState {
     pub(super) since: Timestamp,
     /// When this was last the state of a running cluster.
     pub(super) live_at: Timestamp,
+    pub(super) origin: Option<RestoreOrigin>,
+    /// When `origin` was written.
+    pub(super) restored_at: Option<Timestamp>,
 }
 
 impl EtcdState {

@@ -53,6 +53,10 @@ pub(super) enum Event {
         new_id: bool,
         bump: bool,
     },
+    /// Makes later restores write an origin record with this intent to replace, or none.
+    RecordOrigins(Option<bool>),
+    /// Moves the cluster to machines with other names and new disks.
+    NewMachines,
     /// Puts back the data from before the last restore, as `cluster-restore --rollback` does.
     UndoRestore,
     /// Starts etcd without data.
@@ -82,7 +86,10 @@ pub(super) fn random_history(seed: u64) -> (Setup, Vec<Event>) {
         old_version: below(5) == 0,
     };
     let mut events = vec![Write(20)];
-    for _ in 0..12 {
+    for step in 0..12 {
+        if seed % 2 == 1 && step % 3 == 0 {
+            events.push(RecordOrigins([Some(true), Some(false), None][below(3)]));
+        }
         let (node, one, other) = (below(3), below(2) == 0, below(2) == 0);
         let restore = Restore {
             backup: below(8),

@@ -99,7 +99,8 @@ impl Checker {
     }
 
     /// An answer contains everything that any intact backup contains, except for histories that had
-    /// ended when its own began, at least a day ago. The same holds for a question's choices.
+    /// ended when its own began, at least a day ago or with a recorded restore. The same holds for a
+    /// question's choices.
     fn safe(
         &mut self,
         destination: &Destination,
@@ -121,7 +122,15 @@ impl Checker {
         let since = offered.iter().map(|own| own.state.since).max().unwrap();
         for other in destination.uploads.iter().filter(|own| own.is_intact) {
             let has_ended = |before: Timestamp| other.state.live_at <= before.min(now - DAY);
-            if has_ended(since) || offered.iter().any(|own| own.state.contains(&other.state)) {
+            let is_replaced = destination.uploads.iter().any(|own| {
+                own.state
+                    .restored_at
+                    .is_some_and(|at| other.state.live_at <= at && at <= since)
+            });
+            if has_ended(since)
+                || is_replaced
+                || offered.iter().any(|own| own.state.contains(&other.state))
+            {
                 continue;
             }
             if offered

@@ -245,6 +245,29 @@ fn fallback_and_revision_search_stay_in_the_history() {
 }
 
 #[test]
+fn recorded_restore_replaces_its_parent_on_the_same_nodes_or_by_intent() {
+    let after = |intent, events: &[Event]| {
+        let before = [Write(500), ALL, HOUR, RecordOrigins(Some(intent)), ETCDUTL];
+        outcome(
+            &play(THREE, &[&before[..], events].concat()),
+            &BackupRequest::default(),
+        )
+    };
+    assert_eq!(after(false, &[ALL]), Gets(104));
+    assert_eq!(after(true, &[NewMachines, ALL]), Gets(104));
+    assert_eq!(after(false, &[NewMachines, ALL]), Fails);
+    assert_eq!(
+        after(true, &[ALL, HOUR, UndoRestore, ALL]),
+        WarnsAndGets(609)
+    );
+    // The second attempt starts from the same parent, and also replaces the first.
+    assert_eq!(
+        after(true, &[NewMachines, ALL, HOUR, ETCDUTL, NewMachines, ALL]),
+        Gets(607)
+    );
+}
+
+#[test]
 fn rows_and_their_names_stay_in_the_history() {
     let world = play(THREE, &[ALL, ETCDUTL, Write(1), Upload(0)]);
     let catalog = world.destination.catalog(world.now, false);
@@ -407,7 +430,7 @@ fn prune_keeps_a_dead_server_that_only_has_the_same_ids() {
 }
 
 #[test]
-fn time_limit_resolves_latest_as_of_that_time() {
+fn time_limit_selects_the_history_that_was_current_then() {
     let world = play(ONE, &[Rebuild, ALL, MONTH, ALL]);
     let until = |index: usize| BackupRequest {
         not_after: Some(world.destination.uploads[index].at),
@@ -415,7 +438,7 @@ fn time_limit_resolves_latest_as_of_that_time() {
     };
     assert_eq!(
         [0, 1, 2].map(|index| outcome(&world, &until(index))),
-        [Gets(101), WarnsAndGets(101), Gets(3)]
+        [Gets(101), Gets(2), Gets(3)]
     );
 }
 

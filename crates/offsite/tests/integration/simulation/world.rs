@@ -9,6 +9,7 @@ use offsite::format::{
     OffsiteRetention, QuorumPoint, UploadExpiryTimes, UploadLineage, UploadLineageId,
 };
 use policy::incarnation::{HistoryComparison, incarnation_name};
+use policy::replacement::{HexId, ParentHistory, RestoreOrigin};
 use policy::retention::rules::{BackupCandidate, RecordedIncarnation};
 use repository::directory::{format_backup_name, parse_backup_time};
 use std::collections::BTreeSet;
@@ -67,6 +68,7 @@ pub(super) struct World {
     clusters: Vec<Cluster>,
     selected: usize,
     ids: u64,
+    restore_intent: Option<bool>,
 }
 
 impl World {
@@ -78,6 +80,7 @@ impl World {
             clusters: Vec::new(),
             selected: 0,
             ids: 0,
+            restore_intent: None,
         };
         world.apply(Event::Another {
             same_id: true,
@@ -108,6 +111,8 @@ impl World {
             keys: 0,
             since: self.now,
             live_at: self.now,
+            origin: None,
+            restored_at: None,
         }
     }
 
@@ -213,6 +218,13 @@ impl World {
             Event::SwitchVersion(node) => self.node(node).is_old_version ^= true,
             Event::LosePack(index) => self.destination.lose_pack(index),
             Event::LoseManifest(index) => self.destination.lose_manifest(index),
+            Event::RecordOrigins(intent) => self.restore_intent = intent,
+            Event::NewMachines => {
+                for node in &mut cluster.nodes {
+                    node.name.push('x');
+                    node.disk = Disk::default();
+                }
+            }
             Event::Prune => self.destination.prune(self.now),
             Event::Restore {
                 backup,
@@ -226,9 +238,27 @@ impl World {
                     .nth(backup)
                     .unwrap_or(&state)
                     .clone();
+                let members =
+                    (0..self.setup.members as u64).map(|index| HexId(restored.cluster_id ^ index));
+                let parent = ParentHistory {
+                    revision: restored.revision,
+                    members: members.collect(),
+                    restore: restored.origin.as_ref().map(|origin| origin.id),
+                    first_backup: None,
+                };
                 restored.cluster_id = if new_id { id } else { state.cluster_id };
                 restored.revision += if bump { 1_000_000_000 } else { 0 };
                 restored.index = 4;
+                if let Some(replaces_parent) = self.restore_intent {
+                    restored.restored_at = Some(self.now);
+                    restored.origin = Some(RestoreOrigin {
+                        id: HexId(id),
+                        cluster_id: Some(HexId(restored.cluster_id)),
+                        start_revision: restored.revision,
+                        replaces_parent,
+                        parent,
+                    });
+                }
                 cluster.before_restore = Some(state);
                 self.replace_state(restored);
             }
@@ -318,7 +348,9 @@ impl World {
                 .find(|own| own.candidate.name == other.name)
                 .unwrap()
                 .state;
-            if state.contains(other) || other.contains(&state) {
+            if (node.is_old_version || state.origin == other.origin)
+                && (state.contains(other) || other.contains(&state))
+            {
                 HistoryComparison::Same
             } else {
                 HistoryComparison::Different
@@ -345,6 +377,7 @@ impl World {
             finished_at: time + SignedDuration::from_secs(1),
             sequence: candidate.sequence,
             revision,
+            restore: state.origin.clone().filter(|_| !node.is_old_version),
             index: Some(state.index),
             keys: state.keys,
             ..LineageLabel::default()
