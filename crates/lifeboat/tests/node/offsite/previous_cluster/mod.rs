@@ -350,7 +350,7 @@ fn latest_follows_a_restored_cluster_with_a_new_id() {
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
         assert_eq!(fetched, newest, "{said}");
-        assert!(said.contains(&before), "{said}");
+        assert!(!said.contains(&before), "{said}");
     }
     // On a new machine, only the off-site backups reveal the revisions after the first restore.
     let seen = stage.server.client().member_id_and_revision().1;
