@@ -66,9 +66,17 @@ fn read_file(path: &Path) -> Result<Vec<FleetDestination>, Box<dyn Error>> {
     let file: FleetFile =
         serde_saphyr::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
             // The rest quotes the file, which may be a private key that was passed by mistake.
-            error
+            let message = error
                 .without_snippet()
-                .render_with_formatter(&serde_saphyr::UserMessageFormatter)
+                .render_with_formatter(&serde_saphyr::UserMessageFormatter);
+            // Text that was pasted from a web page can look correct and still be invalid.
+            match text.lines().position(|line| line.contains('\u{a0}')) {
+                Some(index) => format!(
+                    "{message}; replace the non-breaking space on line {} with a space",
+                    index + 1
+                ),
+                None => message,
+            }
         })?;
     let (mut clusters, mut seen) = (file.clusters, BTreeSet::new());
     let absolute = std::path::absolute(path)?;

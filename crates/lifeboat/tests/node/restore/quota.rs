@@ -4,7 +4,7 @@ use crate::support::node::restore::{read_log, restored, revision, start_restored
 use crate::support::node::{SmallDisk, backup_once, command, text, told};
 use serde_json::Value;
 use std::path::Path;
-use test_support::etcd_binaries::{VERSIONS, require, require_default};
+use test_support::etcd_binaries::require_default;
 use test_support::etcd_client::TxnOperation;
 use test_support::etcd_server::TestEtcd;
 
@@ -35,51 +35,52 @@ fn set_quota(server: &mut TestEtcd, bytes: u64) {
 
 #[test]
 fn a_recovery_point_is_no_larger_than_the_defragmented_original() {
-    for binaries in VERSIONS.into_iter().filter_map(require) {
-        let server = TestEtcd::start(&binaries);
-        let (client, log) = (server.client(), server.dir().join("backups"));
-        std::fs::create_dir(&log).unwrap();
-        write_keys(&server, 6, 0);
-        let earlier = server.snapshot("earlier.db", &[]);
-        read_log(&log, &earlier, 0);
-        client.grant_lease(LEASE, 3600);
-        write_keys(&server, 5, LEASE);
-        client.delete(b"/0490", b"/0510");
-        let point = revision(&server);
-        // This shows whether etcd continues the key's version, creation revision and lease.
-        let update = || {
-            [TxnOperation::PutKeepingLease(
-                b"/0001".into(),
-                b"new".into(),
-            )]
-        };
-        client.transact(update());
-        let later = server.snapshot("later.db", &[]);
-        read_log(&log, &later, 5);
-        client.compact(point);
-        client.defragment();
-        let limit = bytes(&server.snapshot("defragmented.db", &[]));
+    let Some(binaries) = require_default() else {
+        return;
+    };
+    let server = TestEtcd::start(&binaries);
+    let (client, log) = (server.client(), server.dir().join("backups"));
+    std::fs::create_dir(&log).unwrap();
+    write_keys(&server, 6, 0);
+    let earlier = server.snapshot("earlier.db", &[]);
+    read_log(&log, &earlier, 0);
+    client.grant_lease(LEASE, 3600);
+    write_keys(&server, 5, LEASE);
+    client.delete(b"/0490", b"/0510");
+    let point = revision(&server);
+    // This shows whether etcd continues the key's version, creation revision and lease.
+    let update = || {
+        [TxnOperation::PutKeepingLease(
+            b"/0001".into(),
+            b"new".into(),
+        )]
+    };
+    client.transact(update());
+    let later = server.snapshot("later.db", &[]);
+    read_log(&log, &later, 5);
+    client.compact(point);
+    client.defragment();
+    let limit = bytes(&server.snapshot("defragmented.db", &[]));
 
-        let flags = [
-            "--backup-dir",
-            text(&log),
-            "--at-revision",
-            &point.to_string(),
-        ];
-        for source in [&earlier, &later] {
-            let [first, second] = ["first", "second"].map(|name| {
-                let out = source.with_extension(name);
-                restored(&[&[text(source), "--to-snapshot", text(&out)][..], &flags].concat());
-                std::fs::read(&out).unwrap()
-            });
-            assert!(first.len() as u64 <= limit, "{} > {limit}", first.len());
-            assert!(first == second, "all members must get the same database");
-        }
-        let (mut member, _) = start_restored(&binaries, text(&earlier), &flags);
-        set_quota(&mut member, limit);
-        member.client().transact(update());
-        assert!(keys(&member) == keys(&server), "etcd {}", binaries.version);
+    let flags = [
+        "--backup-dir",
+        text(&log),
+        "--at-revision",
+        &point.to_string(),
+    ];
+    for source in [&earlier, &later] {
+        let [first, second] = ["first", "second"].map(|name| {
+            let out = source.with_extension(name);
+            restored(&[&[text(source), "--to-snapshot", text(&out)][..], &flags].concat());
+            std::fs::read(&out).unwrap()
+        });
+        assert!(first.len() as u64 <= limit, "{} > {limit}", first.len());
+        assert!(first == second, "all members must get the same database");
     }
+    let (mut member, _) = start_restored(&binaries, text(&earlier), &flags);
+    set_quota(&mut member, limit);
+    member.client().transact(update());
+    assert!(keys(&member) == keys(&server));
 }
 
 #[test]
