@@ -18,7 +18,11 @@ use crate::mvcc::{
     Compaction, KeyBucketError, Revision, RevisionKey, decode_record, for_each_record,
 };
 use crate::{FileAccessError, ProgressCallback, ScratchFileFactory, protobuf_wire};
+use std::collections::BTreeSet;
 use std::io;
+
+/// Many keys share a lease, so this many leases are remembered instead of being looked up again.
+const RECENT_LEASES: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
@@ -139,6 +143,7 @@ impl<'r> CompactedDatabase<'r> {
         let mut rewrite = copy_buckets(bolt, &[KEY_BUCKET, LEASE_BUCKET, META_BUCKET], sink)?;
         let mut bucket = rewrite.start_empty(KEY_BUCKET);
         let mut leases = ExternalSorter::keep_last(self.scratch);
+        let (mut stored_leases, mut recent) = (bolt.cursor(LEASE_BUCKET)?, BTreeSet::new());
         let (mut position, mut last) = (0, 0);
         self.records.for_each(progress, |key, value| {
             position += 1;
@@ -146,10 +151,15 @@ impl<'r> CompactedDatabase<'r> {
                 return Ok(());
             }
             let lease = decode_record(&key, value)?.lease;
-            if lease != 0 {
-                leases
-                    .push(&lease.to_be_bytes(), b"")
-                    .map_err(FileAccessError::scratch)?;
+            if recent.len() == RECENT_LEASES {
+                recent.clear();
+            }
+            if lease != 0 && recent.insert(lease) {
+                let id = lease.to_be_bytes();
+                let stored = stored_leases.as_mut().map(|cursor| cursor.find(&id));
+                if stored.transpose()?.flatten().is_none() {
+                    leases.push(&id, b"").map_err(FileAccessError::scratch)?;
+                }
             }
             last = key.revision.main;
             push(&mut bucket, &key.to_bytes(), value.read_all()?, sink)
@@ -206,7 +216,7 @@ fn copy_buckets<'b, 'f>(
     Ok(rewrite)
 }
 
-/// Merges the stored leases with those that are `attached` to keys.
+/// Merges the stored leases with the missing ones that are `attached` to keys.
 fn write_leases(
     bolt: &BoltFile<'_>,
     mut bucket: BucketAppender<'_, '_, '_>,
@@ -227,12 +237,10 @@ fn write_leases(
         };
         let stored_key = stored.as_ref().map(|item| item.key);
         while let Some(key) =
-            pending.filter(|key| stored_key.is_none_or(|stored| key.as_slice() <= stored))
+            pending.filter(|key| stored_key.is_none_or(|stored| key.as_slice() < stored))
         {
             let id = i64::from_be_bytes(key);
-            if stored_key != Some(key.as_slice())
-                && let Some(ttl_s) = ttl_s(id)
-            {
+            if let Some(ttl_s) = ttl_s(id) {
                 let fields = [id, ttl_s].map(i64::cast_unsigned);
                 push(
                     &mut bucket,
