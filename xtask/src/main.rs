@@ -6,6 +6,7 @@ mod bill_of_materials;
 mod book;
 mod catalog;
 pub mod command;
+mod conformance;
 mod demo;
 mod dependencies;
 mod dice;
@@ -64,6 +65,8 @@ enum Command {
     Soak(soak::Args),
     /// Damage a member at random and follow the recovery advice, for many seeds
     Recovery(recovery::Args),
+    /// Check that every command returns the requested point in time or fails, for many seeds
+    Conformance(conformance::Args),
     /// Simulate many cluster histories and check which off-site backup is selected
     Catalog(catalog::Args),
     /// Build another version and test it together with this one
@@ -131,6 +134,7 @@ fn main() -> anyhow::Result<()> {
         Command::Upgrades => types::upgrades(),
         Command::Demo(args) => demo::run(&args),
         Command::Catalog(args) => catalog::run(&args),
+        Command::Conformance(args) => conformance::run(&args),
         Command::Recovery(args) => recovery::run(&args),
         Command::Skew(args) => skew::run(&args),
         Command::Soak(args) => soak::run(&args),

@@ -17,6 +17,11 @@ pub struct RunningUi {
 impl RunningUi {
     /// Runs a `ui` command and signs in.
     pub fn start(command: &mut Command) -> Self {
+        Self::try_start(command).expect("a sign-in URL")
+    }
+
+    /// Like `start`, but returns `None` if the command exits without serving the UI.
+    pub fn try_start(command: &mut Command) -> Option<Self> {
         let child = command
             .arg("--no-browser")
             .stdout(Stdio::piped())
@@ -31,18 +36,14 @@ impl RunningUi {
         BufReader::new(ui.child.stdout.as_mut().expect("stdout"))
             .read_line(&mut url)
             .expect("read the URL");
-        let (address, query) = url
-            .trim()
-            .trim_start_matches("http://")
-            .split_once('/')
-            .expect("a sign-in URL");
+        let (address, query) = url.trim().trim_start_matches("http://").split_once('/')?;
         ui.address = address.into();
         let response = ui.get(&format!("/{query}"));
         let cookie = response
             .lines()
             .find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
         ui.cookie = cookie.expect("a cookie").into();
-        ui
+        Some(ui)
     }
 
     /// Returns the response, including its status line and headers.

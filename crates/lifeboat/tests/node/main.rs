@@ -9,6 +9,7 @@
 mod backup;
 mod change_log;
 mod cli;
+mod conformance;
 mod discovery;
 mod drill;
 mod history;

@@ -11,4 +11,4 @@ mod plain_keys;
 mod platforms;
 mod property;
 mod systemd;
-mod workload;
+pub(crate) mod workload;
