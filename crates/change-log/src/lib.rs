@@ -7,6 +7,7 @@
 mod change_batch;
 mod checkpoint;
 pub mod compaction;
+mod database_comparison;
 mod database_ingest;
 mod disk_budget;
 mod key_history;
@@ -28,6 +29,7 @@ mod windowed_segment_reader;
 
 pub use change_batch::SegmentWriteOptions;
 pub use checkpoint::Checkpoint;
+pub use database_comparison::{LogMismatch, SegmentComparison};
 pub use database_ingest::IngestStart;
 pub use disk_budget::{RollingDiskBudget, budget_for_free_space};
 pub use key_history::{KeyVersion, LogHistory, LoggedKeyState};

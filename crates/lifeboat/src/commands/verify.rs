@@ -9,21 +9,23 @@ use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::verify_report::format_report;
 use clap::ValueEnum;
 use etcd_client::ConnectionConfig;
-use repository::change_log::ChangeLog;
 use repository::directory::DEFAULT_ROOT;
+use repository::verify::changes::verify_changes;
 use repository::verify::snapshot::{VerifyLevel, VerifyOptions, verify, verify_against_member};
 use std::path::PathBuf;
 
 /// Verify that a snapshot is complete and restorable, and show its details
 ///
 /// SNAPSHOT can be a backup name, `latest`, a backup's directory, a snapshot file created by any
-/// tool, or a copy of a stopped member's db file. The file is never modified.
+/// tool, or a copy of a stopped member's db file. The file is never modified. For a backup, the
+/// recorded changes that a restore would apply to it are verified too.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Levels (each includes the preceding ones):
   trailer    the SHA-256 at the end of the file matches its contents
   structure  every database page is valid and correctly linked
-  content    every record is readable and consistent with the preceding records
+  content    every record is readable and consistent with the preceding records, and any
+             later changes are intact and continue the backup
   member     the member given by --against holds the same data (HashKV); the member blocks
              writes while it computes the hash, so do not use the leader
 
@@ -75,21 +77,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .as_ref()
         .map_or(&args.path, |source| &source.selected.path);
     let bar = TerminalProgress::new();
-    let report = match against {
+    let mut report = match against {
         None => verify(path, &options, &bar),
         Some(connection) => {
             runtime()?.block_on(verify_against_member(path, &options, &connection, &bar))
         }
     };
+    if let (Ok(report), VerifyLevel::Content) = (&mut report, options.level) {
+        verify_changes(path, &args.backup_path, report, &bar);
+    }
     bar.finish();
     let report = report?;
     output::print(&match args.output {
         Format::Json => output::json(&report)?,
         Format::Table => format_report(&report.file.display().to_string(), &report),
     });
-    if ChangeLog::inside(path).dir().exists() {
-        output::note("the changes that were downloaded with this backup were not verified");
-    }
     Ok(exit_code::success_if(report.ok))
 }
 

@@ -21,6 +21,7 @@ pub mod retention;
 pub mod schedule;
 pub mod selection;
 pub mod upload;
+pub mod verify;
 
 pub use listing::list_bundles;
 pub(crate) use listing::list_parts;

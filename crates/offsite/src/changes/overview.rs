@@ -1,17 +1,12 @@
-//! Lists and verifies the uploaded changes of each cluster history.
+//! Lists the uploaded changes of each cluster history.
 
-use super::download::ChangeReader;
 use super::listing::list_bundles;
 use super::selection::{ChangeWindow, HistoryChanges};
 use crate::catalog::Catalog;
-use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::resolve::CatalogEntry;
-use crate::download::error::{ChangeGap, FetchError};
-use crate::encryption::AgeIdentities;
 use crate::format::BundleKind;
 use crate::store::{Store, StoreError};
-use change_log::TimestampedRevision;
 use jiff::Timestamp;
 use std::cmp::Reverse;
 
@@ -20,7 +15,10 @@ fn cluster_id(entry: &CatalogEntry<'_>) -> u64 {
 }
 
 /// Returns the newest matching backup of each history, grouped by cluster ID.
-fn newest_backups<'c>(catalog: &'c Catalog, filter: &OffsiteFilter<'_>) -> Vec<CatalogEntry<'c>> {
+pub(super) fn newest_backups<'c>(
+    catalog: &'c Catalog,
+    filter: &OffsiteFilter<'_>,
+) -> Vec<CatalogEntry<'c>> {
     let mut entries = catalog.entries(filter);
     entries.sort_by_key(|own| {
         (
@@ -49,39 +47,4 @@ pub fn list_windows(
     }
     windows.sort_by_key(|(history, _)| *history);
     Ok(windows)
-}
-
-/// Reads the changes after the newest backup of each current history that has any, and returns
-/// where they end. `keys` are the private keys and the required signer.
-pub fn verify_newest<'c>(
-    store: &dyn Store,
-    catalog: &'c Catalog,
-    filter: &OffsiteFilter<'_>,
-    keys: (Option<&AgeIdentities>, Option<&str>),
-) -> Vec<(&'c OffsiteBackup, Result<TimestampedRevision, FetchError>)> {
-    // Changes belong to the cluster: any node may have uploaded and signed them.
-    if filter.node.is_some() || filter.lineage.is_some() {
-        return Vec::new();
-    }
-    let verify = |entry: CatalogEntry<'_>| {
-        let base = TimestampedRevision {
-            revision: entry.backup.reached,
-            at: entry.backup.created,
-        };
-        let mut reader = ChangeReader::new(store, (catalog, entry), keys, base.at)?;
-        let selection = reader.verify(base.revision)?;
-        let gap = selection.beyond_gap.map(|beyond| ChangeGap {
-            last: selection.end().unwrap_or(base),
-            beyond,
-        });
-        gap.map_or(Ok(selection.end()), |gap| {
-            Err(reader.problems.pop().unwrap_or(gap.into()))
-        })
-    };
-    let current = newest_backups(catalog, filter)
-        .into_iter()
-        .filter(|own| own.history.successor.is_none());
-    current
-        .filter_map(|entry| Some((entry.backup, verify(entry).transpose()?)))
-        .collect()
 }

@@ -5,7 +5,7 @@ use crate::download::backup::load_manifest_and_unmark;
 use crate::download::error::{FetchError, check_hash};
 use crate::download::packs::read_packs;
 use crate::encryption::AgeIdentities;
-use crate::format::{ManifestError, ManifestFile, UNIT_BYTES, without_trailer};
+use crate::format::{Manifest, ManifestError, ManifestFile, UNIT_BYTES, without_trailer};
 use crate::store::Store;
 use crate::upload_state::{UNUSED, UnitHash, UnitHashKey};
 use disk::progress::ProgressMonitor;
@@ -18,6 +18,16 @@ const MAX_FILE_BYTES: u64 = 1 << 40;
 pub struct OffsiteVerifyStats {
     pub objects: u64,
     pub bytes: u64,
+}
+
+impl OffsiteVerifyStats {
+    pub(crate) fn of(manifest: &Manifest) -> Self {
+        let packs = &manifest.head.packs;
+        OffsiteVerifyStats {
+            objects: packs.len() as u64 + 1,
+            bytes: packs.iter().map(|pack| pack.bytes).sum(),
+        }
+    }
 }
 
 /// Downloads, decrypts and checks every object that a backup references.
@@ -51,10 +61,7 @@ pub fn verify(
     for (hashes, file) in files.iter().zip(&head.files) {
         check_hash(&file.name, &hashes.file_hash(file), &file.hash)?;
     }
-    Ok(OffsiteVerifyStats {
-        objects: head.packs.len() as u64 + 1,
-        bytes: head.packs.iter().map(|pack| pack.bytes).sum(),
-    })
+    Ok(OffsiteVerifyStats::of(&manifest))
 }
 
 /// The hashes of a file's stored units.

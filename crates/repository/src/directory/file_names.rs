@@ -36,7 +36,7 @@ pub fn snapshot_file(name: &str) -> String {
 }
 
 /// The inverse of [`snapshot_file`].
-pub(super) fn snapshot_backup_name(file: &str) -> Option<&str> {
+pub(crate) fn snapshot_backup_name(file: &str) -> Option<&str> {
     file.strip_prefix("snapshot_")?.strip_suffix(".db")
 }
 

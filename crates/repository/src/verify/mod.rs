@@ -1,5 +1,6 @@
 //! Verifies that snapshots and backups are intact.
 
+pub mod changes;
 pub mod checksums;
 pub mod extract_snapshot;
 pub mod hashkv_comparison;

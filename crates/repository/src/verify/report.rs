@@ -49,7 +49,8 @@ pub struct SnapshotDetails {
 /// The result of one check in a verification.
 #[derive(Debug, Clone, Serialize)]
 pub struct VerifyCheck {
-    /// `trailer`, `structure`, `content`, `member`, or `files` for the other files of a backup.
+    /// `trailer`, `structure`, `content`, `member`, `files` for the other files of a backup, or
+    /// `changes` for the changes that follow it.
     pub name: &'static str,
     /// `None` if the check could not be run.
     pub ok: Option<bool>,

@@ -2,9 +2,11 @@
 
 use super::destination_args::{DestinationArgs, FilterArgs};
 use crate::cli::progress_bar::TerminalProgress;
+use crate::cli::signal_guard::SignalGuard;
 use crate::cli::{exit_code, output};
+use backup::stop_signal::StopSignalMonitor;
 use jiff::Timestamp;
-use offsite::changes::overview::verify_newest;
+use offsite::changes::verify::UploadedChangeVerifier;
 use offsite::decryption_test_record;
 use offsite::download::verify::verify;
 use offsite::encryption::AgeIdentities;
@@ -14,8 +16,8 @@ use text::escape::counted;
 
 /// Verify that off-site backups are intact and can be decrypted
 ///
-/// Reads each node's most recent off-site backup, and the changes uploaded since, without writing
-/// anything to disk. On success,
+/// Reads each node's most recent off-site backup, and the changes uploaded since. To check that
+/// changes continue a backup, temporarily downloads that backup to $TMPDIR. On success,
 /// records at the destination that the private key has been verified. `kubectl lifeboat status`
 /// shows a reminder if the key has not been verified in the last 180 days.
 #[derive(Debug, clap::Args)]
@@ -35,7 +37,7 @@ pub(crate) struct Args {
     /// copy --output json` on that node
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
-    /// Verify all unexpired backups, not just each node's most recent
+    /// Verify all unexpired backups and their changes, not just each node's most recent
     #[arg(long)]
     all: bool,
 }
@@ -58,9 +60,23 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let mut all_intact = true;
     let bar = TerminalProgress::new();
     let mut rows = Vec::new();
+    let (signer, guard) = (args.signer.as_deref(), SignalGuard::new()?);
+    let verifier = UploadedChangeVerifier {
+        store: &*store,
+        catalog: &catalog,
+        identities: identities.as_ref(),
+        signer,
+        monitor: &StopSignalMonitor(guard.stop.clone(), bar.clone()),
+    };
+    let changes = verifier.run(&filter, if args.all { &copies } else { &[] });
+    anyhow::ensure!(!guard.stop.is_requested(), "interrupted");
+    drop(guard);
     for copy in copies {
-        let signer = args.signer.as_deref();
-        let read = verify(&*store, copy, identities.as_ref(), signer, &bar);
+        let mut own = changes.iter().filter(|own| own.backup.key == copy.key);
+        let read = match own.find_map(|own| own.backup_stats) {
+            Some(stats) => Ok(stats),
+            None => verify(&*store, copy, identities.as_ref(), signer, &bar),
+        };
         let result = match read {
             Ok(read) => {
                 if copy.key.encrypted {
@@ -79,18 +95,22 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         };
         rows.push([&copy.backup, copy.node(), &result].map(output::one_line));
     }
-    let keys = (identities.as_ref(), args.signer.as_deref());
-    for (backup, result) in verify_newest(&*store, &catalog, &filter, keys) {
+    bar.finish();
+    for report in changes {
+        let name = format!("changes after {}", report.backup.backup);
+        for warning in report.warnings {
+            output::note(&format!("warning: {name}: {warning}"));
+        }
+        let Some(result) = report.end.transpose() else {
+            continue;
+        };
         all_intact &= result.is_ok();
         let result = result.map_or_else(
             |error| format!("FAILED: {error}"),
             |end| format!("intact up to {:.0} (revision {})", end.at, end.revision),
         );
-        rows.push(
-            [&format!("changes after {}", backup.backup), "-", &result].map(output::one_line),
-        );
+        rows.push([&name, "-", &result].map(output::one_line));
     }
-    bar.finish();
     if expired > 0 {
         output::note(&format!(
             "skipped {}; expired data may already have been deleted",

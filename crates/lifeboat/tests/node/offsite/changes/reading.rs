@@ -146,7 +146,10 @@ fn every_command_reaches_the_newest_change_or_a_point_in_time() {
     let local = ["--newest", "--dry-run", "--backup-dir", text(&fetched)];
     assert_eq!(restored(&local)["revision"], newest);
     let output = site.run(&format!("verify {}", text(&backup)), 0);
-    assert!(output.contains("were not verified"), "{output}");
+    assert!(
+        output.contains(&format!("changes up to revision {newest}")),
+        "{output}"
+    );
     site.run(&format!("restore URL --at-revision {}", newest + 1), 1);
     site.run("restore latest --newest", 2);
 
@@ -169,6 +172,7 @@ fn every_command_reaches_the_newest_change_or_a_point_in_time() {
         std::fs::write(segment.unwrap().path(), "truncated").unwrap();
     }
     restore_key(&last, 1);
+    site.run(&format!("verify {}", text(&renamed)), 1);
     assert!(etcd.etcdctl_ok(&["get", "key"]).contains("last"));
 }
 
