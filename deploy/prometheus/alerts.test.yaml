@@ -99,6 +99,23 @@ tests:
                 for the cause. Local backups are not affected.
               runbook_url: docs/runbooks/alerts.md#etcdlifeboatcopiesstale
 
+  - name: fires when the change log does not match a backup
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_change_log_mismatched_segments{instance="node-1"}', values: '0x5 1x5'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: EtcdLifeboatChangeLogMismatch}
+      - eval_time: 6m
+        alertname: EtcdLifeboatChangeLogMismatch
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: node-1}
+            exp_annotations:
+              summary: The etcd change log on node-1 did not match a backup
+              description: >-
+                Recorded changes differed from the data in a backup, and were removed from the log.
+                Check whether etcd was rolled back, and check the member for corruption.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatchangelogmismatch
+
   - name: fires for corrupt, deleted and incomplete backups
     interval: 1m
     input_series:

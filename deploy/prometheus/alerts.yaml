@@ -184,6 +184,16 @@ groups:
             These backups are ignored. Check the disk, and run etcd-lifeboat list on the node to see
             which backups are affected.
           runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupsunreadable
+      - alert: EtcdLifeboatChangeLogMismatch
+        expr: etcd_lifeboat_change_log_mismatched_segments > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The etcd change log on {{ $labels.instance }} did not match a backup
+          description: >-
+            Recorded changes differed from the data in a backup, and were removed from the log.
+            Check whether etcd was rolled back, and check the member for corruption.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatchangelogmismatch
       - alert: EtcdLifeboatBackupNotRestorable
         expr: etcd_lifeboat_not_restorable_backups > 0
         labels:

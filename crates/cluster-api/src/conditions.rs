@@ -63,6 +63,8 @@ reasons! {
     DrillFailed,
     /// A restore drill passed after a failure.
     DrillRecovered,
+    /// Recorded changes did not match a backup.
+    ChangeLogMismatch,
     DefaultBackupCreated,
     /// The operator recreated a `Backup` with its previous settings, because its CRD changed.
     BackupRecreated,

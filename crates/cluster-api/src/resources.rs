@@ -363,6 +363,10 @@ pub struct ChangeLogStatus {
     pub until: Option<String>,
     /// The number of gaps in the change log, during which changes were not recorded.
     pub gaps: i64,
+    /// A human-readable description of the recorded changes that did not match a backup in the last
+    /// 24 hours.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mismatch: Option<String>,
     /// A human-readable description of why the last attempt to record changes failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,

@@ -18,7 +18,7 @@ use channel::{DIAL_TIMEOUT, format_error_chain, open};
 pub use error::MemberError;
 use error::{STALL_TIMEOUT, causes, closed_connection_hint};
 pub use http_get::fetch_peer_client_urls;
-pub use metrics::{MemberMetrics, local_metrics, peer_metrics};
+pub use metrics::{AuthMetrics, MemberMetrics, local_metrics, peer_metrics};
 use prost::Message;
 use std::error::Error;
 use std::time::Duration;

@@ -13,6 +13,18 @@ const DEFRAGMENTATIONS: &str = "etcd_disk_defrag_inflight";
 const STARTED: &str = "grpc_server_started_total{";
 const ENDED: &str = "grpc_server_handled_total{";
 const SNAPSHOT: &str = "grpc_method=\"Snapshot\"";
+const AUTH_REVISION: &str = "etcd_debugging_auth_revision";
+const APPLIED: &str = "etcd_server_apply_duration_seconds_count{";
+
+/// The metrics that show changes to users, roles and authentication.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AuthMetrics {
+    /// The revision of the auth store (etcd-io/etcd: `server/auth/metrics.go`).
+    pub revision: u64,
+    /// The number of `AuthEnable` requests since the member started. etcd 3.4 counts only those that
+    /// were sent to this member.
+    pub enable_requests: u64,
+}
 
 /// Selected metrics of a member. A field is `None` if the member does not report it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,6 +38,7 @@ pub struct MemberMetrics {
     pub open_snapshots: Option<u64>,
     /// The IDs of the peers that the member is connected to.
     pub connected_peers: Vec<u64>,
+    pub auth: Option<AuthMetrics>,
 }
 
 /// Reads the metrics of the local member from `urls`, which come from its configuration, or from
@@ -106,14 +119,23 @@ fn parse_metrics(text: &str) -> MemberMetrics {
         (count.parse::<f64>().ok()? > 0.0).then_some(id)
     });
     // Finished calls have one series per status code.
-    let snapshots = |name: &str| {
+    let sum = |name: &str, label: &str| {
         let lines = text
             .lines()
-            .filter(|line| line.starts_with(name) && line.contains(SNAPSHOT));
+            .filter(|line| line.starts_with(name) && line.contains(label));
         let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
         counts.map(|count| count as u64).reduce(u64::saturating_add)
     };
+    let snapshots = |name| sum(name, SNAPSHOT);
+    let enable_requests = |name| sum(name, "\"AuthEnable\"");
+    let auth = value(AUTH_REVISION).map(|revision| AuthMetrics {
+        revision: revision as u64,
+        enable_requests: enable_requests(APPLIED)
+            .or(enable_requests(ENDED))
+            .unwrap_or(0),
+    });
     MemberMetrics {
+        auth,
         member_id: label(MEMBER).and_then(|id| u64::from_str_radix(id, 16).ok()),
         open_snapshots: snapshots(STARTED)
             .map(|started| started.saturating_sub(snapshots(ENDED).unwrap_or_default()))
@@ -179,6 +201,7 @@ mod tests {
     fn absent_metrics_are_unknown() {
         let text = "# TYPE etcd_server_quota_backend_bytes gauge\netcd_server_quota_backend_bytes 2.147483648e+09\netcd_disk_defrag_inflight 1\netcd_server_id{server_id=\"8e9e05c52164694d\"} 1\n";
         let all = MemberMetrics {
+            auth: None,
             member_id: Some(0x8e9e_05c5_2164_694d),
             quota_bytes: Some(2 << 30),
             is_defragmenting: Some(true),

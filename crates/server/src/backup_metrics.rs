@@ -293,6 +293,16 @@ impl ServerStatus {
             changes.and_then(|changes| number(changes.bytes)),
         )?;
         out.gauge(
+            "change_log_mismatched_segments",
+            "Number of change log segments that did not match a backup in the last 24 hours",
+            number(self.inventory.mismatched.len() as u64),
+        )?;
+        out.counter(
+            "change_log_verified_changes",
+            "Total number of recorded changes that were compared with a backup and matched",
+            self.verified_changes,
+        )?;
+        out.gauge(
             "change_log_failing",
             "Whether the last attempt to update the change log failed",
             flag(self.change_log_problem.is_some()),

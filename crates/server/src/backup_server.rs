@@ -11,8 +11,8 @@ use crate::state::drill::DrillMode;
 use crate::state::{ServerState, StaticConfig};
 use crate::supervisor;
 use crate::tasks::drill::DrillTask;
-use crate::tasks::recovery_point;
 use crate::tasks::upgrade_readiness::{self, UpgradeCheckFn};
+use crate::tasks::{log_verification, recovery_point, unscheduled_backups};
 #[cfg(feature = "offsite")]
 use crate::upload::config::UploadMode;
 #[cfg(all(feature = "kubernetes", feature = "offsite"))]
@@ -79,6 +79,14 @@ pub async fn run(options: BackupServerOptions, stop: StopSignal) {
     let measured = state.clone();
     supervisor::spawn("recovery point", move || {
         recovery_point::measure(measured.clone())
+    });
+    let verified = state.clone();
+    supervisor::spawn("change log verification", move || {
+        log_verification::run(verified.clone())
+    });
+    let (node, watched) = (options.node.clone(), state.clone());
+    supervisor::spawn("unscheduled backups", move || {
+        unscheduled_backups::run(node.clone(), watched.clone())
     });
     let check_state = state.clone();
     supervisor::spawn("upgrade check", move || {

@@ -228,6 +228,21 @@ impl ChangeFeedFollower {
         }
     }
 
+    /// Returns the restore that created the logged incarnation, as in a segment's header.
+    pub fn restore(&self) -> Option<HexId> {
+        self.batch.start().restore
+    }
+
+    /// Returns how far the applied Raft index was ahead of the revision at the last sync. Every entry
+    /// that changes no key increases this, such as one that changes a user or grants a lease.
+    pub fn keyless_entries(&self) -> i64 {
+        let status = &self.connection.status;
+        status
+            .applied_index
+            .cast_signed()
+            .saturating_sub(status.revision)
+    }
+
     /// Returns whether etcd's history has a break that no segment records yet. A gap or a new
     /// incarnation is only recorded together with the next change.
     pub fn has_unrecorded_break(&self) -> bool {

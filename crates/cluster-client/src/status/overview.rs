@@ -298,6 +298,11 @@ impl OverviewInputs {
                     .iter()
                     .flat_map(|drill| warnings::drill_warnings(&row.node, drill)),
             );
+            let mismatch = row
+                .change_log
+                .as_ref()
+                .and_then(|log| log.mismatch.as_ref());
+            warnings.extend(mismatch.map(|mismatch| format!("{}: {mismatch}", row.node)));
         }
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
         warnings.extend(warnings::blocked_upgrade_warning(upgrades, now));

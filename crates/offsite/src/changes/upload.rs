@@ -108,6 +108,12 @@ impl ChangeUploader {
         }
     }
 
+    /// Starts a new chain with the next step, because this one may contain wrong changes.
+    pub fn abandon_chain(&mut self) {
+        self.chain = None;
+        self.status.point = OffsiteRecoveryPoint::default();
+    }
+
     /// Takes one step and updates `status`. Returns false if there was nothing to do.
     pub fn step(
         &mut self,

@@ -48,13 +48,18 @@ impl ChangeLogWriter {
         stuck.into_result()
     }
 
+    /// Returns whether another thread is merging, which it does without the lock.
+    pub fn is_merging(&self) -> bool {
+        self.path(&format!("{TEMP_PREFIX}{MERGE_OUTPUT}")).exists()
+    }
+
     /// Like `maintain`, but with at most one merge. Returns whether there may be more to merge.
     pub(super) fn maintain_once(&self, stuck: &mut StuckSegments) -> Result<bool, ChangeLogError> {
-        if self.path(&format!("{TEMP_PREFIX}{MERGE_OUTPUT}")).exists() {
-            // Another thread is still merging.
+        if self.is_merging() {
             return Ok(false);
         }
         self.recheck_quarantined(stuck)?;
+        self.remove_expired_mismatched();
         let (mut stored, replaced) = split_off_replaced(self.log.list_all_segments()?);
         self.remove_segments(&replaced, stuck);
         stored.retain(|segment| !stuck.names.contains(&segment.name));

@@ -6,8 +6,8 @@ use crate::backup_plan::BackupPlan;
 use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
 use crate::state::{AdditionalEtcdState, RunStats, ServerState, ServerStatus};
 use cluster_api::conditions::StatusReason::{
-    BackupFailed, BackupRecovered, BackupRemovedForSpace, DrillFailed, DrillRecovered,
-    OffsiteCopyFailed, OffsiteCopyLost, OffsiteCopyRecovered,
+    BackupFailed, BackupRecovered, BackupRemovedForSpace, ChangeLogMismatch, DrillFailed,
+    DrillRecovered, OffsiteCopyFailed, OffsiteCopyLost, OffsiteCopyRecovered,
 };
 use cluster_api::drill_status::{CompletedDrill, DrillStatus};
 use cluster_api::etcd_status::EtcdStatus;
@@ -182,6 +182,12 @@ impl NodeBackupWriter {
                 }
                 None => {}
             }
+        }
+        let mismatch = |status: &NodeBackupStatus| status.change_log.as_ref()?.mismatch.clone();
+        if let Some(note) = mismatch(&status)
+            && before.and_then(mismatch).as_ref() != Some(&note)
+        {
+            self.events.warning(&object, ChangeLogMismatch, &note).await;
         }
         self.object = Some(object);
         self.written = Some(status);
@@ -427,7 +433,22 @@ fn tiered_retention_status(view: &ServerStatus) -> Option<HistoryStatus> {
 
 fn change_log_status(view: &ServerStatus) -> Option<ChangeLogStatus> {
     let (coverage, problem) = (view.inventory.changes, view.change_log_problem.clone());
-    (coverage.is_some() || problem.is_some()).then(|| ChangeLogStatus {
+    let names = || view.inventory.mismatched.iter().map(|own| own.name);
+    let range = names()
+        .map(|own| own.after)
+        .min()
+        .zip(names().map(|own| own.to).max());
+    let mismatch = range.map(|(after, to)| {
+        format!(
+            "changes recorded in revisions {} to {} did not match a backup and were removed from \
+             the change log. Check the etcd member for corruption, and do not restore these \
+             revisions from off-site changes",
+            after.next().main,
+            to.main()
+        )
+    });
+    (coverage.is_some() || problem.is_some() || mismatch.is_some()).then(|| ChangeLogStatus {
+        mismatch,
         since: coverage.map(|coverage| format_timestamp(coverage.since)),
         until: coverage.map(|coverage| format_timestamp(coverage.until)),
         gaps: coverage.map_or(0, |coverage| saturating_i64(coverage.gaps)),

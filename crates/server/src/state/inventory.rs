@@ -7,7 +7,7 @@ use policy::metadata::BackupMetadata;
 use policy::replacement::Replacements;
 use policy::retention::tiers::TieredBackupCost;
 use policy::schedule::freshness::{Freshness, evaluate_freshness};
-use repository::change_log::ChangeLogCoverage;
+use repository::change_log::{ChangeLogCoverage, MismatchedSegment};
 use repository::directory::{
     FilesystemSpace, Repository, RepositoryEntry, RepositoryEntryKind, describe_imported,
 };
@@ -66,6 +66,7 @@ pub(crate) struct Inventory {
     pub(crate) unfinished_restore: Option<String>,
     /// The period that the change log covers.
     pub(crate) changes: Option<ChangeLogCoverage>,
+    pub(crate) mismatched: Vec<MismatchedSegment>,
     pub(crate) previous_clusters: Vec<PreviousCluster>,
     /// The inventories of additional etcd instances, by instance name.
     pub(crate) others: BTreeMap<String, Inventory>,
@@ -158,6 +159,11 @@ pub(crate) fn build_inventory(
 }
 
 impl Inventory {
+    /// Returns when the change log was last found to disagree with a backup.
+    pub(crate) fn last_mismatch_at(&self) -> Option<Timestamp> {
+        self.mismatched.iter().map(|own| own.found_at).max()
+    }
+
     /// Returns the backups that a `NodeBackup` lists. Readers take the first as the node's newest,
     /// so imported backups only follow local ones. `export` finds them there by name.
     #[cfg(feature = "kubernetes")]

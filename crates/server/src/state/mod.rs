@@ -41,7 +41,7 @@ use repository::directory::{Repository, RepositoryError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
@@ -121,6 +121,8 @@ pub(crate) struct ServerStatus {
     /// The state of off-site backups, and when they become stale.
     pub(crate) offsite: Option<(OffsiteState, Option<Timestamp>)>,
     pub(crate) change_log_problem: Option<String>,
+    /// The number of logged changes that were found identical in a backup.
+    pub(crate) verified_changes: u64,
     pub(crate) defragmentation: LastDefragmentation,
     pub(crate) recovery_points: RecoveryPoints,
     pub(crate) drills: DrillState,
@@ -133,7 +135,7 @@ pub(crate) struct ServerState {
     pub(crate) plan: watch::Sender<BackupPlan>,
     /// Changes when an on-demand backup is requested.
     pub(crate) requests: watch::Sender<u64>,
-    /// Wakes the uploader when continuous off-site backup needs a new base.
+    /// Wakes the uploader when a backup has to be uploaded ahead of its schedule.
     #[cfg(feature = "offsite")]
     pub(crate) upload_requests: Notify,
     /// Held during any change to the repository, such as a backup run or a repair.
@@ -148,6 +150,11 @@ pub(crate) struct ServerState {
     other_runs: Mutex<BTreeMap<String, Option<String>>>,
     offsite: Mutex<Option<OffsiteState>>,
     change_log_problem: Mutex<Option<String>>,
+    verified_changes: AtomicU64,
+    /// Changes when segments that disagree with a backup have been taken out of use.
+    pub(crate) log_rejections: watch::Sender<u64>,
+    /// The last uploaded backup, if a newer one has to be uploaded ahead of its schedule.
+    pub(crate) outdated_upload: watch::Sender<Option<String>>,
     /// The key prefixes excluded from the change log. `None` until they are known.
     change_log_exclusions: Mutex<Option<Vec<String>>>,
     pub(crate) defragment: DefragmentState,
@@ -274,6 +281,17 @@ impl ServerState {
 
     pub(crate) fn set_change_log_problem(&self, problem: Option<String>) {
         *locked(&self.change_log_problem) = problem;
+    }
+
+    pub(crate) fn add_verified_changes(&self, count: u64) {
+        self.verified_changes.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_outdated_upload(&self, name: Option<String>) {
+        if self.outdated_upload.send_replace(name.clone()) != name && name.is_some() {
+            #[cfg(feature = "offsite")]
+            self.upload_requests.notify_one();
+        }
     }
 
     /// Stores the result of an upgrade check. Returns whether the findings have changed.
@@ -422,6 +440,7 @@ impl ServerState {
                     .coverage()
                     .ok()
                     .flatten(),
+                mismatched: ChangeLog::for_repository(&repository).mismatched_segments(),
                 in_memory: repository.memory_warning(),
                 previous_clusters: self.previous_clusters.load(&repository, &entries),
                 ..build_inventory(&entries, Some(repository.space()?), now)
@@ -481,6 +500,7 @@ impl ServerState {
                 (offsite, stale_at)
             }),
             change_log_problem: locked(&self.change_log_problem).clone(),
+            verified_changes: self.verified_changes.load(Ordering::Relaxed),
             defragmentation: self.defragment.last(),
             recovery_points: locked(&self.recovery_points).clone(),
             drills: self.drills(),

@@ -4,6 +4,7 @@ use super::inventory::RetainedBackup;
 use crate::http::openmetrics::{MetricsWriter, flag, seconds};
 use change_log::{Checkpoint, IncarnationId};
 use jiff::{SignedDuration, Timestamp};
+use policy::replacement::HexId;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::collections::VecDeque;
@@ -16,7 +17,10 @@ pub(crate) const WORST_AGE_PERIOD: SignedDuration = SignedDuration::from_hours(2
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogProgress {
     pub(crate) incarnation: IncarnationId,
+    pub(crate) restore: Option<HexId>,
     pub(crate) watch_opened_at: Timestamp,
+    /// While this stays the same, etcd has changed nothing but keys.
+    pub(crate) keyless_entries: i64,
     /// `None` while the member has no quorum or is not being watched.
     pub(crate) checkpoint: Option<Checkpoint>,
 }

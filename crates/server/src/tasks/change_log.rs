@@ -178,11 +178,16 @@ impl ChangeLogTask<'_> {
         &self,
         state: &mut TaskState,
     ) -> Result<std::convert::Infallible, Interruption> {
+        let rejections = self.state.log_rejections.subscribe();
         let log = self.start_watch(state).await?;
         let watch_opened_at = Timestamp::now();
         let mut flushed_at: Option<Instant> = None;
         let mut stalled_since: Option<Instant> = None;
         while self.state.is_active() {
+            // The watch may have caused the mismatch, and a snapshot may replace the lost changes.
+            if rejections.has_changed().unwrap_or(false) {
+                return Err(ChangeLogError::NeedsSnapshot.into());
+            }
             // Read requests before syncing, so that the flush covers all changes made before them.
             let requests = self.flush_requests(state).await;
             let Some(follower) = &mut state.follower else {
@@ -219,6 +224,8 @@ impl ChangeLogTask<'_> {
                 self.state.log_progress.send_replace(Some(LogProgress {
                     incarnation,
                     watch_opened_at,
+                    restore: follower.restore(),
+                    keyless_entries: follower.keyless_entries(),
                     checkpoint,
                 }));
             }

@@ -3,6 +3,7 @@
 
 use crate::state::ServerState;
 use crate::state::recovery_points::{ChangeUploads, CheckedLog, WorstAge};
+use crate::tasks::unscheduled_backups::MIN_BACKUP_INTERVAL;
 use crate::upload::config::{UploadMode, UploadPlan};
 use jiff::{SignedDuration, Timestamp};
 use offsite::changes::upload::{ChangeUploader, LocalChanges};
@@ -15,8 +16,6 @@ use tokio::sync::watch;
 
 /// How often the credentials and keys are reread while uploads work.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Each unscheduled backup displaces an older one, so they must stay rare.
-const MIN_BACKUP_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Follows the upload configuration for as long as the server runs.
@@ -86,7 +85,11 @@ impl ChangeTask {
 
     fn run(mut self, runtime: &Handle) {
         let mut updates = self.state.checked_log.subscribe();
+        let mut rejections = self.state.log_rejections.subscribe();
         while !self.is_replaced() {
+            if rejections.borrow_and_update().has_changed() {
+                self.uploader.abandon_chain();
+            }
             let checked = updates.borrow_and_update().clone();
             if let Some(checked) = checked {
                 let losses = self.uploader.status.losses;

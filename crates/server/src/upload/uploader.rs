@@ -266,6 +266,10 @@ impl Uploader {
         let state = status.offsite.map(|(state, _)| state);
         let listed_at = state.as_ref().and_then(|state| state.checked.listed_at);
         let copied = state.and_then(|state| state.last);
+        let outdated = self.state.outdated_upload.borrow().clone();
+        let is_outdated = copied
+            .as_ref()
+            .is_some_and(|copied| Some(&copied.name) == outdated.as_ref());
         let copied_at = copied.as_ref().map(|copied| copied.copied_at);
         let copied = copied.and_then(|copied| parse_backup_time(&copied.name));
         let newest = newest.filter(|_| self.state.is_active())?;
@@ -285,7 +289,11 @@ impl Uploader {
             }
             _ => (newest, copied),
         };
-        DueAction::select(is_due(&plan.schedule, newest, copied, now), listed_at, now)
+        DueAction::select(
+            is_outdated || is_due(&plan.schedule, newest, copied, now),
+            listed_at,
+            now,
+        )
     }
 
     fn record_success(&self, report: NodeUploadReport, plan: &UploadPlan) {

@@ -1,6 +1,9 @@
 //! Tests the backup server's change log against a real etcd.
 
+mod fixture;
 mod unrecorded;
+mod unscheduled_backups;
+mod verification;
 mod watch;
 
 use crate::support::node::clock::Clock;
