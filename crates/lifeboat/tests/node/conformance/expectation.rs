@@ -15,6 +15,10 @@ pub(super) struct Expectation<'a> {
     pub is_covered: bool,
     /// The point is a time at which the server may not have been watching.
     pub is_unwatched: bool,
+    /// The server was watching, but the uploaded changes cannot show that. The keys must be exact.
+    pub may_seem_unwatched: bool,
+    /// Another history used the revision too, but the source does not hold that state.
+    pub is_ambiguous: bool,
     /// The off-site metric covered the point, so a refusal must name a point with the same keys.
     pub has_equivalent: bool,
     /// The source has a backup from before the point, so nothing may come from after it.
@@ -145,20 +149,28 @@ impl<'a> Oracle<'a, '_> {
         };
         let is_listed = self.inventory.windows.iter().any(|one| one.contains(&time));
         expected.is_covered |= is_listed && self.request.snapshot.is_none();
+        expected.may_seem_unwatched = !self.request.has_directory
+            && !expected.states.iter().all(|state| self.is_followed(state));
         expected
+    }
+
+    /// Uploads show that etcd was idle only if the same server process uploaded a later change.
+    fn is_followed(&self, state: &State) -> bool {
+        self.truth.next_change(state).is_some_and(|next| {
+            state.watch.is_some() && next.watch == state.watch && self.is_recorded(next)
+        })
     }
 
     fn marked_time(&self, mark: &Mark) -> Expectation<'a> {
         let state = &self.truth.states[mark.state];
         let is_reachable = self.is_reachable(state, mark.time);
-        // Uploads show that etcd was idle only if the same server process uploaded a later change.
-        let is_followed = self.truth.next_change(state).is_some_and(|next| {
-            mark.watch.is_some() && next.watch == mark.watch && self.is_recorded(next)
-        });
+        // The log rounds times up, so its last second can extend into a gap.
+        let span = self.truth.select(|one| one.span == state.span);
+        let begins_gap = mark.period == Period::Gap && mark.time < span[0].began + SECOND;
         Expectation {
             states: vec![state],
-            is_covered: is_reachable && (self.request.has_directory || is_followed),
-            is_unwatched: mark.period == Period::Unwatched,
+            is_covered: is_reachable && (self.request.has_directory || self.is_followed(state)),
+            is_unwatched: mark.period == Period::Unwatched || begins_gap,
             has_equivalent: is_reachable && mark.watch.is_some(),
             ..Expectation::default()
         }
@@ -188,18 +200,20 @@ impl<'a> Oracle<'a, '_> {
             .as_ref()
             .map(|one| truth.state_of(one));
         let is_reused = truth.is_reused(revision);
-        if is_reused {
+        let mut held = states.clone();
+        held.retain(|state| self.is_reachable(state, Timestamp::MAX));
+        match base {
+            _ if !is_reused => {}
             // Only a snapshot says which history is meant.
-            states.retain(|state| base.is_some_and(|base| self.is_in_lineage(state, base)));
+            Some(base) => states.retain(|state| self.is_in_lineage(state, base)),
+            None => states.retain(|state| held.iter().all(|one| one.data.keys == state.data.keys)),
         }
         let is_in_snapshot =
             base.is_some_and(|base| (base.compacted + 1..=base.data.revision).contains(&revision));
-        let is_reachable = states
-            .iter()
-            .any(|one| self.is_reachable(one, Timestamp::MAX));
         Expectation {
             states,
-            is_covered: is_in_snapshot || (is_reachable && !is_reused),
+            is_covered: is_in_snapshot || (!held.is_empty() && !is_reused),
+            is_ambiguous: is_reused && base.is_none(),
             ..Expectation::default()
         }
     }

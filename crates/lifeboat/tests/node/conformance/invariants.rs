@@ -63,6 +63,13 @@ impl<'a> Check<'a> {
     fn names(&self, kind: &str) -> bool {
         match &self.outcome.caveats {
             Some(caveats) => caveats.iter().any(|named| named == kind),
+            None if matches!(kind, "authentication" | "leases") => {
+                let mut lines = self.outcome.output.lines();
+                lines.any(|line| {
+                    (line.starts_with("note") || line.starts_with("warning")) && line.contains(kind)
+                })
+            }
+            None if kind == "unlogged-keys" => self.outcome.output.contains("secrets"),
             None => self.outcome.has_warning,
         }
     }
@@ -100,8 +107,10 @@ impl<'a> Check<'a> {
         states.retain(|state| self.matches(state));
         let is_exact = !states.is_empty();
         if !is_exact && expected.is_unwatched {
-            let span = expected.states.first().map(|state| state.span);
-            let earlier = self.past().iter().filter(|state| Some(state.span) == span);
+            // Only changes that the server did not watch may be missing.
+            let before = &self.past()[..expected.states.first().map_or(0, |first| first.index)];
+            let watched = before.iter().rposition(|state| state.watch.is_some());
+            let earlier = before[watched.unwrap_or(0)..].iter();
             states.extend(earlier.filter(|state| self.matches(state)));
         }
         let Some(last) = states.last() else {
@@ -119,7 +128,10 @@ impl<'a> Check<'a> {
             && self.oracle.has_changes_after(last);
         let mut found = violated([
             self.missing("unwatched-period", !is_exact),
-            self.missing("previous-history", is_default_history && is_previous),
+            self.missing(
+                "previous-history",
+                (is_default_history && is_previous) || expected.is_ambiguous,
+            ),
             self.missing("omitted-changes", omits_changes),
             (
                 self.outcome.has_warning && self.is_plain_read(),
@@ -142,6 +154,7 @@ impl<'a> Check<'a> {
             && matches!(request.point, Point::Time(_) | Point::Revision(_))
             && self.expected.is_covered
             && !self.expected.is_unwatched
+            && !self.expected.may_seem_unwatched
             && truth.histories.len() == 1
             && !(truth.excludes_secrets && request.command == Command::Diff)
     }
@@ -185,14 +198,21 @@ impl<'a> Check<'a> {
         ])
     }
 
+    fn is_reused_revision(&self) -> bool {
+        let Oracle { truth, request, .. } = self.oracle;
+        matches!(request.point, Point::Revision(revision) if truth.is_reused(revision))
+    }
+
     fn can_apply(&self, caveat: &str, state: &State) -> bool {
         let (truth, is_backup) = (self.oracle.truth, self.oracle.request.is_for_backup());
         match caveat {
             "authentication" | "leases" => !is_backup,
             "unlogged-keys" => !is_backup && truth.excludes_secrets,
-            "unwatched-period" => self.expected.is_unwatched,
+            "unwatched-period" => self.expected.is_unwatched || self.expected.may_seem_unwatched,
             "omitted-changes" => is_backup && truth.next_change(state).is_some(),
-            "previous-history" => state.history != truth.current().history,
+            "previous-history" => {
+                state.history != truth.current().history || self.is_reused_revision()
+            }
             // No scenario has encryption keys.
             _ => false,
         }

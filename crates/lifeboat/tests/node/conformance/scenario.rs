@@ -126,6 +126,8 @@ impl<'a> Scenario<'a> {
 
     /// Only a `Backup` resource can set exclusions, but a server continues those of an existing log.
     fn exclude_secrets(&mut self) {
+        // The log needs an uncompacted change for its first segment.
+        self.work.write();
         let snapshot = self.save_snapshot("files/first.db");
         let status = self.work.etcd.call("maintenance/status", json!({}));
         let cluster_id = status["header"]["cluster_id"].as_str().unwrap();
@@ -136,6 +138,7 @@ impl<'a> Scenario<'a> {
         let log = ChangeLog::for_repository(&Repository::open(&self.site.path("backups")).unwrap());
         let log = log.with_excluded_prefixes(Some(vec![SECRETS.into()]));
         take_into_log(&log, &snapshot.path, &reading);
+        assert!(log.coverage().unwrap().is_some());
         self.work.truth.excludes_secrets = true;
     }
 
