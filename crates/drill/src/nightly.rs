@@ -11,7 +11,8 @@ use etcd_client::{ConnectionConfig, MemberClient};
 use host::memory_guard::unused_limit_bytes;
 use repository::directory::{FilesystemSpace, Repository, RepositoryEntry};
 use repository::logbook::drill_event::DrillEvent;
-use restore::{RecoveryTarget, resolve_recovery_point, restorable_ranges};
+use repository::timeline::PointInTime;
+use restore::{BackupSource, Resolver, restorable_ranges};
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -49,12 +50,8 @@ impl NightlyDrill<'_> {
         let mut report =
             DrillReport::new(&backup.file_name().unwrap_or_default().to_string_lossy());
         let resolve = |revision| {
-            resolve_recovery_point(
-                self.root,
-                Some(&backup),
-                RecoveryTarget::Revision(revision),
-                &|_| true,
-            )
+            let source = BackupSource::Path(backup.clone());
+            Resolver::new(self.root).resolve(&source, Some(PointInTime::Revision(revision)))
         };
         let point = match target.map(resolve).transpose() {
             Ok(resolved) => resolved.and_then(|resolved| resolved.point),

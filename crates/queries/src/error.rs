@@ -35,8 +35,8 @@ pub enum QueryError {
     #[error("{0}")]
     UnknownUpgrade(upgrade_check::KubernetesVersionError),
     #[error(
-        "cannot read another point in time from the backup or snapshot that --from names, because \
-         it has no changes. Omit --at and --at-revision, or omit --from to use the change log"
+        "cannot search this backup or snapshot for another point in time, because no \
+         change log continues it. Omit --from to use the node's change log"
     )]
     TimeInSnapshot,
     #[error(

@@ -10,8 +10,7 @@ use text::escape::one_line;
 use text::shell::ShellCommand;
 use upgrade_check::{KubernetesVersion, UpgradeReport};
 
-/// How [`PointInTime::BeforeDeletion`] is written on the command line.
-pub const BEFORE_DELETION: &str = "before-deletion";
+pub use repository::timeline::{BEFORE_DELETION, PointInTime};
 
 /// Receives results one at a time. `Break` asks the query to stop.
 pub type ResultLineSink<'s> = &'s mut dyn FnMut(ResultLine) -> ControlFlow<()>;
@@ -44,25 +43,6 @@ pub struct ObjectSelector {
     /// `None` selects all namespaces.
     pub namespace: Option<String>,
     pub selector: Option<LabelSelector>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PointInTime {
-    /// The most recent known state.
-    Newest,
-    Time(Timestamp),
-    Revision(i64),
-    /// Just before the selected objects or their namespace were deleted.
-    BeforeDeletion,
-}
-
-impl PointInTime {
-    pub fn time(self) -> Option<Timestamp> {
-        match self {
-            PointInTime::Time(time) => Some(time),
-            _ => None,
-        }
-    }
 }
 
 #[derive(Debug, Clone)]
@@ -122,6 +102,11 @@ pub enum QueryWarning {
     /// The data is from this earlier incarnation of the cluster.
     #[error("warning: this data is from before etcd was reset or restored ({0})")]
     EarlierIncarnation(String),
+    #[error("{0}")]
+    Caveat(restore::Caveat),
+    /// The change log excludes these prefixes.
+    #[error("keys under {} may be missing or outdated because the change log excludes them", .0.join(", "))]
+    UnloggedKeys(Vec<String>),
     /// Raw keys were read near a gap in the change log.
     #[error(
         "keys may be missing or outdated because the change log has a gap near {state}; use --from \

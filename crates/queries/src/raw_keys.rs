@@ -1,19 +1,19 @@
 //! Reads plain etcd keys: their state at a point in time, their differences and their changes.
 
 use crate::error::{QueryError, Result};
+use crate::local::LocalHistory;
 use crate::local::catch_up;
 use crate::query::{QueryWarning, WarningHandler};
 use disk::scratch_file::ScratchDir;
 use etcd_file::external_sort::{ExternalSorter, SortedRecords, descending};
 use jiff::Timestamp;
 use repository::directory::Repository;
-use restore::RestoreSource;
-use state_view::{
-    ChangeHistory, HistoryGap, KeyChange, KeyScope, PastKeyValue, RequestedPoint, StateView,
-};
+use repository::timeline::PointInTime;
+use state_view::{ChangeHistory, HistoryGap, KeyChange, KeyScope, PastKeyValue, StateView};
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::rc::Rc;
 use text::display::format_local;
 
 pub struct KeyRange {
@@ -29,49 +29,47 @@ impl KeyRange {
 }
 
 pub struct PastKeyspace {
-    past: StateView,
+    past: Rc<StateView>,
 }
 
 impl PastKeyspace {
-    pub fn from_snapshot(path: &Path, warn: &WarningHandler) -> Result<Self> {
-        let record = RestoreSource::open(path)
-            .ok()
-            .and_then(|entry| entry.record);
-        if let Some(reason) = record.and_then(|record| record.not_restorable) {
-            warn(QueryWarning::NotRestorable(reason));
-        }
-        Ok(PastKeyspace {
-            past: StateView::from_snapshot(path)?,
-        })
+    pub fn open(history: &LocalHistory, keys: &KeyRange, when: PointInTime) -> Result<Self> {
+        history.catch_up(when.time());
+        let past = history.state_at(when, KeyScope::Prefixes(std::slice::from_ref(&keys.start)))?;
+        Ok(PastKeyspace { past })
     }
 
-    pub fn from_directory(
-        root: &Path,
-        keys: &KeyRange,
-        when: RequestedPoint,
-        warn: &WarningHandler,
-    ) -> Result<Self> {
-        let repository = Repository::open_as_owner(root)?;
-        let until = match when {
-            RequestedPoint::Time(time) => Some(time),
-            _ => None,
-        };
-        catch_up(&repository, until, warn);
-        let prefixes = std::slice::from_ref(&keys.start);
-        let past = StateView::open(&repository, when, KeyScope::Prefixes(prefixes))?;
+    /// Returns whether this is the requested state, rather than the closest one or one of several.
+    pub fn is_requested_state(&self) -> bool {
+        self.past.unrecorded.is_none() && !self.past.is_ambiguous && !self.past.has_gap()
+    }
+
+    /// Reports the ways in which the state may differ from the requested one.
+    pub fn warn(&self, warn: &WarningHandler) {
+        let past = &self.past;
+        if let Some(reason) = past
+            .source()
+            .record
+            .as_ref()
+            .and_then(|record| record.not_restorable.clone())
+        {
+            warn(QueryWarning::NotRestorable(reason));
+        }
         if let Some(reason) = past.unrecorded {
             warn(QueryWarning::EarlierState(reason.to_string()));
         }
         if let Some(incarnation) = &past.incarnation {
             warn(QueryWarning::EarlierIncarnation(incarnation.to_string()));
         }
-        Ok(PastKeyspace { past })
+        for caveat in &past.caveats {
+            warn(QueryWarning::Caveat(caveat.clone()));
+        }
     }
 
     pub fn describe(&self) -> String {
         match self.past.at {
             Some(at) => format!("revision {} ({})", self.past.revision, format_local(at)),
-            None if self.past.source().record.is_none() => "the snapshot".into(),
+            None if self.past.revision == i64::MAX => "the snapshot".into(),
             None => format!("revision {}", self.past.revision),
         }
     }
@@ -95,6 +93,9 @@ impl PastKeyspace {
             })
             .map_err(QueryError::from)?;
         result?;
+        if !uncertainty.missing.is_empty() && !self.past.has_gap() {
+            return Ok(Some(QueryWarning::UnloggedKeys(uncertainty.missing)));
+        }
         let is_certain = uncertainty.unknown_count == 0 && uncertainty.missing.is_empty();
         Ok((!is_certain).then(|| QueryWarning::UncertainKeys {
             state: self.describe(),
@@ -110,7 +111,7 @@ pub type KeyDifference = (Vec<u8>, [Option<Vec<u8>>; 2]);
 pub fn diff(
     root: &Path,
     keys: &KeyRange,
-    between: [RequestedPoint; 2],
+    between: [PointInTime; 2],
     warn: &WarningHandler,
     each: &mut dyn FnMut(KeyDifference),
 ) -> Result<(Vec<String>, Vec<QueryWarning>)> {
@@ -120,7 +121,13 @@ pub fn diff(
     let mut sorter = ExternalSorter::keep_all(&scratch);
     let (mut described, mut warnings) = (Vec::new(), Vec::new());
     for (side, when) in [OLD, NEW].into_iter().zip(between) {
-        let state = PastKeyspace::from_directory(root, keys, when, warn)?;
+        let history = LocalHistory::from_directory(
+            Repository::open_as_owner(root)?,
+            Default::default(),
+            warn.clone(),
+        );
+        let state = PastKeyspace::open(&history, keys, when)?;
+        state.warn(warn);
         warnings.extend(state.each(keys, &mut |entry| {
             let value = [&[side], entry.value].concat();
             sorter.push(entry.key, &value).map_err(QueryError::Scratch)

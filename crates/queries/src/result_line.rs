@@ -30,6 +30,9 @@ pub enum ResultLine {
         /// The node's warning that it lacks the newest changes, which the plugin repeats.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outdated: Option<String>,
+        /// Other ways in which the objects may differ from the requested ones.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<String>,
     },
     Object {
         revision: i64,
@@ -153,13 +156,19 @@ impl ResultLine {
     #[cfg(feature = "kubernetes")]
     pub(crate) fn missing_score(&self) -> u64 {
         match self {
-            ResultLine::Unsure { count, .. } => *count,
+            ResultLine::Unsure { count, .. } => count.saturating_mul(2),
             // A gap has a known end, but a partitioned node can be hours behind.
             ResultLine::AsOf {
                 outdated: Some(_), ..
-            } => 2,
-            ResultLine::AsOf { unrecorded, .. } => unrecorded.is_some().into(),
-            ResultLine::Gap { .. } | ResultLine::Incomplete { .. } => 1,
+            } => 4,
+            ResultLine::AsOf {
+                unrecorded: Some(_),
+                ..
+            }
+            | ResultLine::Gap { .. }
+            | ResultLine::Incomplete { .. } => 2,
+            // Another node may have been watching.
+            ResultLine::AsOf { warnings, .. } => (!warnings.is_empty()).into(),
             _ => 0,
         }
     }

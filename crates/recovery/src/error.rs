@@ -8,7 +8,7 @@ use platform::PlatformError;
 use repository::directory::RepositoryError;
 use restore::new_cluster::initial_cluster::InitialClusterError;
 use restore::new_cluster::token::InvalidRestoreId;
-use restore::{DiffWriteError, RestoreError, SelectSnapshotError};
+use restore::{DiffWriteError, ResolveError, RestoreError};
 use std::io;
 
 /// Indicates that the platform has its own tools for restoring etcd.
@@ -53,7 +53,7 @@ pub enum RecoveryError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]
-    Select(#[from] SelectSnapshotError),
+    Resolve(#[from] ResolveError),
     #[error(transparent)]
     Platform(#[from] PlatformError),
     #[error(transparent)]

@@ -23,6 +23,7 @@ mod operations;
 mod peer_probe;
 mod platform_restore_advice;
 mod preflight;
+mod restore_request;
 #[cfg(feature = "kubernetes")]
 pub mod runbook;
 
@@ -37,6 +38,7 @@ pub use inspect::node_and_peers::peers_with_quorum;
 pub use local_node::LocalNode;
 pub use operations::fence::fence_node;
 pub use operations::join_and_resume::{continue_operation, join, resume};
-pub use operations::restore::{ClusterRestoreOptions, RestoreFrom, restore};
+pub use operations::restore::restore;
 pub use operations::restore_new_machine::NewMachine;
 pub use operations::rollback::{force_roll_back, roll_back};
+pub use restore_request::{ClusterRestoreOptions, RestoreFrom};

@@ -10,6 +10,7 @@ use crate::error::{RecoveryError, Result, error_context, problem};
 use crate::journal::new_machine::NewMachineRecord;
 use crate::journal::rollback_action::{RollbackAction, RollbackPreconditions};
 use crate::journal::{Journal, OperationStep};
+use crate::restore_request::ClusterRestoreOptions;
 use disk::durable_file;
 use etcd_client::{ConnectionConfig, EtcdCredentials};
 use host::host_root::HostRoot;
@@ -21,7 +22,6 @@ use platform::join_settings::{edit_manifest_to_join, edit_service_to_join};
 use platform::{LocatedEtcd, NodeFiles, Platform, RestoreMethod};
 use policy::metadata::RecordedClusterMember;
 use repository::directory::Repository;
-use restore::RecoveryTarget;
 use std::io;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
@@ -109,11 +109,11 @@ fn build_connection(
 }
 
 impl LocalNode {
-    /// Loads the node from its files. `requested` is the requested backup and point in time. `user`
+    /// Loads the node from its files. `requested` is the requested restore, if any. `user`
     /// is needed if etcd requires authentication.
     pub async fn load(
         backup_path: &Path,
-        requested: (Option<&str>, Option<RecoveryTarget>),
+        requested: Option<&ClusterRestoreOptions>,
         user: Option<EtcdCredentials>,
     ) -> Result<Self> {
         let journal = JournalFile::for_node(Path::new("/")).read();

@@ -3,10 +3,12 @@
 
 use crate::error::Result;
 use crate::instructions::{cluster_restore, kubeadm, new_machine};
+use crate::restore_request::RestoreFrom;
 use platform::Platform;
 use policy::metadata::BackupMetadata;
-use restore::{RecoveryTarget, RestoreSource, cluster_uid, find_latest_backup, resolve_snapshot};
-use std::path::{Path, PathBuf};
+use restore::RestoreSource;
+use restore::{ResolvedRecoveryPoint, Resolver};
+use std::path::Path;
 use text::escape::one_line;
 use text::manual_steps::format_numbered;
 use text::shell::ShellCommand;
@@ -18,11 +20,7 @@ const KUBEADM_PATHS: [&str; 3] = [
     "/opt/bin/kubeadm",
 ];
 
-pub(super) fn instructions(
-    backups: &Path,
-    requested: Option<&str>,
-    target: Option<RecoveryTarget>,
-) -> Result<Vec<String>> {
+pub(super) fn instructions(backups: &Path, requested: &RestoreFrom) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     if KUBEADM_PATHS.iter().any(|path| Path::new(path).exists()) {
         let hostname = one_line(&os::process::host_name().to_lowercase());
@@ -34,12 +32,12 @@ pub(super) fn instructions(
         let steps = kubeadm::replace_node(&hostname, "HEALTHY-NODE");
         lines.extend(format_numbered(&steps));
     }
-    lines.extend(restore_instructions(backups, requested, target)?);
+    lines.extend(restore_instructions(backups, requested)?);
     Ok(lines)
 }
 
 /// Returns whether the requested backup can be restored onto a blank machine.
-pub(super) fn is_supported(backups: &Path, requested: Option<&str>) -> bool {
+pub(super) fn is_supported(backups: &Path, requested: &RestoreFrom) -> bool {
     matches!(find_backup(backups, requested), Ok(Some((_, record))) if has_portable_files(&record))
 }
 
@@ -52,42 +50,38 @@ fn has_portable_files(record: &BackupMetadata) -> bool {
 
 fn find_backup(
     backups: &Path,
-    requested: Option<&str>,
-) -> Result<Option<(PathBuf, BackupMetadata)>> {
-    let path = match requested {
-        Some(requested) => resolve_snapshot(requested, backups)?.path,
-        None => match find_latest_backup(backups, |_| true, cluster_uid) {
-            Ok(Some(latest)) => backups.join(latest.entry.name),
-            Ok(None) | Err(_) => return Ok(None),
-        },
+    requested: &RestoreFrom,
+) -> Result<Option<(ResolvedRecoveryPoint, BackupMetadata)>> {
+    let resolved = match requested.resolve(&Resolver::new(backups)) {
+        Err(_) if !requested.is_specific() => return Ok(None),
+        resolved => resolved?,
     };
-    Ok(RestoreSource::open(&path)?
+    Ok(RestoreSource::open(&resolved.backup)?
         .record
-        .map(|record| (path, record)))
+        .map(|record| (resolved, record)))
 }
 
-fn restore_instructions(
-    backups: &Path,
-    requested: Option<&str>,
-    target: Option<RecoveryTarget>,
-) -> Result<Vec<String>> {
+fn restore_instructions(backups: &Path, requested: &RestoreFrom) -> Result<Vec<String>> {
     let command = ShellCommand::new(cluster_restore::COMMAND);
     let command = match find_backup(backups, requested)? {
-        Some((path, record)) if has_portable_files(&record) => command.arg(path.display()),
-        Some((path, record)) if record.platform != Platform::Plain.name() => {
+        Some((resolved, record)) if has_portable_files(&record) => {
+            command.append(requested.arguments(&resolved, backups)?)
+        }
+        Some((resolved, record)) if record.platform != Platform::Plain.name() => {
             let steps = new_machine::platform_steps(
                 &record.platform,
-                &std::path::absolute(path)?.to_string_lossy(),
-                target,
+                &std::path::absolute(&resolved.backup)?.to_string_lossy(),
+                &requested.arguments(&resolved, backups)?,
             );
             let mut lines = vec![format!(
                 "The backup is from {}, which has its own procedure for a new machine:",
                 one_line(&record.platform)
             )];
             lines.extend(format_numbered(&steps));
+            lines.extend(resolved.caveats.iter().map(ToString::to_string));
             return Ok(lines);
         }
-        None if requested.is_none() => {
+        None if !requested.is_specific() => {
             command.literal("s3://BUCKET/PREFIX --newest --offsite-key KEY-FILE")
         }
         _ => {

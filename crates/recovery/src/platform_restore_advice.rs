@@ -6,24 +6,30 @@
 
 use super::new_machine_instructions;
 use super::peer_probe::{PeerEndpoint, endpoints_with_quorum, peer_urls_by_name};
+use crate::error::bail;
 use crate::error::{PlatformRestoreAdvice, Result};
 use crate::instructions::{cluster_restore, kops, openshift, rancher};
+use crate::restore_request::{ClusterRestoreOptions, RestoreFrom};
+use disk::progress::NoopMonitor;
 use disk::regular_file::read_small;
 use etcd_client::{ConnectionConfig, MemberClient};
 use host::host_root::HostRoot;
+use jiff::Timestamp;
 use platform::control_plane::MANIFESTS_DIR;
 use platform::rancher::{RancherServerConfig, bootstrap_key, read_server};
 use platform::{LocatedEtcd, Platform};
-use repository::directory::{DEFAULT_ROOT, RepositoryEntry};
+use repository::directory::RepositoryEntry;
+use restore::{BackupSource, ResolvedRecoveryPoint, SourceCheckOptions, newest_source};
+use restore::{Resolver, point_in_time_caveats};
 use restore::{
-    RecoveryTarget, RestoreSource, StoppedMemberState, cluster_uid, find_latest_backup, is_locked,
-    read_stored_value, resolve_snapshot,
+    RestoreSource, StoppedMemberState, cluster_uid, find_latest_backup, is_locked,
+    read_stored_value,
 };
 use std::path::{Path, PathBuf};
 use text::manual_steps::{ManualStep, format_numbered};
 use text::shell::ShellCommand;
 
-/// The directory for a backup that is reconstructed at a point in time.
+/// The prefix of the directory in which a backup is prepared for the platform's script.
 const POINT_IN_TIME_DIR: &str = "/root/etcd-then";
 const MAX_TOKEN_BYTES: u64 = 4096;
 const MAX_CERTIFICATE_BYTES: u64 = 1 << 20;
@@ -53,11 +59,12 @@ pub(super) fn platform_without_etcd() -> Option<Platform> {
 pub(super) async fn platform_restore_advice(
     etcd: &LocatedEtcd,
     backups: &Path,
-    (requested, target): (Option<&str>, Option<RecoveryTarget>),
+    requested: Option<&ClusterRestoreOptions>,
     own_member: &ConnectionConfig,
 ) -> Result<PlatformRestoreAdvice> {
     let has_quorum = has_quorum(own_member).await;
-    if !has_quorum && requested.is_none() && target.is_none() {
+    let from = restore_from(requested);
+    if !has_quorum && !matches!(from, RestoreFrom::Backup(..)) {
         let others = others_with_quorum(etcd, backups, own_member).await;
         if !others.is_empty() {
             let text = repair_member_instructions(etcd, &others)?;
@@ -68,15 +75,20 @@ pub(super) async fn platform_restore_advice(
             });
         }
     }
-    let text = instructions(etcd, backups, (requested, target), has_quorum)?;
+    let text = instructions(etcd, backups, requested, has_quorum)?;
     let is_new_machine = etcd.platform == Platform::Plain
         && !has_quorum
-        && new_machine_instructions::is_supported(backups, requested);
+        && new_machine_instructions::is_supported(backups, from);
     Ok(PlatformRestoreAdvice {
         text,
         has_quorum,
         is_new_machine,
     })
+}
+
+/// A diagnosis recommends what `--newest` would restore.
+fn restore_from(requested: Option<&ClusterRestoreOptions>) -> &RestoreFrom {
+    requested.map_or(&RestoreFrom::Newest, |options| &options.from)
 }
 
 /// Returns the members in the newest backup that have quorum without this node.
@@ -128,10 +140,10 @@ fn repair_member_instructions(etcd: &LocatedEtcd, others: &[PeerEndpoint]) -> Re
 fn instructions(
     etcd: &LocatedEtcd,
     backups: &Path,
-    (requested, target): (Option<&str>, Option<RecoveryTarget>),
+    requested: Option<&ClusterRestoreOptions>,
     has_quorum: bool,
 ) -> Result<String> {
-    let requested = requested.filter(|requested| *requested != "latest");
+    let from = restore_from(requested);
     let name = etcd.platform.name();
     let mut lines = Vec::new();
     if has_quorum {
@@ -152,9 +164,7 @@ fn instructions(
         ));
     }
     if etcd.platform == Platform::Plain {
-        lines.extend(new_machine_instructions::instructions(
-            backups, requested, target,
-        )?);
+        lines.extend(new_machine_instructions::instructions(backups, from)?);
         lines.push(
             "To restore a backup to a data directory manually, see `etcd-lifeboat restore \
              --help` and docs/runbooks/manual-restore.md"
@@ -162,7 +172,7 @@ fn instructions(
         );
         return Ok(lines.join("\n"));
     }
-    if has_quorum && requested.is_none() && target.is_none() {
+    if has_quorum && !from.is_specific() {
         // The newest backup probably contains the mistake too.
         lines.push(
             "If objects were deleted or changed by mistake, you can restore them without \
@@ -183,37 +193,33 @@ fn instructions(
         lines.push("   etcd-lifeboat cluster-restore BACKUP-NAME".into());
         return Ok(lines.join("\n"));
     }
-    let mut best = match requested {
-        Some(requested) => BackupToRestore::from_name(requested, backups)?,
-        None => BackupToRestore::find_latest(etcd, backups),
-    };
-    if target.is_some() && requested.is_none() && best.revision.is_none() {
-        lines.push(best.describe(backups));
-        return Ok(lines.join("\n"));
+    if requested.is_some_and(|options| options.together.is_some()) {
+        bail!(
+            "--members is not supported on {name}; no changes were made. Omit it to restore one node"
+        );
     }
-    let server = read_server(&HostRoot(Path::new("/")), etcd.platform)?;
-    let mut use_disk = false;
-    match requested {
-        _ if target.is_some() => {}
-        Some(_) => lines.push(format!("Using backup {}.", best.path.display())),
-        None => {
-            lines.push(best.describe(backups));
-            if let Some((text, is_newer)) = describe_disk(etcd, &best) {
-                lines.push(text);
-                use_disk = is_newer;
-            }
+    let mut best = match BackupToRestore::resolve(etcd, backups, from) {
+        // The steps still apply to this node's disk, or to a backup from another node.
+        Err(error) if !from.is_specific() => {
+            BackupToRestore::placeholder(backups, format!("warning: {error}"))
         }
+        best => best?,
+    };
+    let skip_hash_check = requested.is_some_and(|options| options.skip_hash_check);
+    best.arguments = best.arguments.flag_if(skip_hash_check, "--skip-hash-check");
+    let server = read_server(&HostRoot(Path::new("/")), etcd.platform)?;
+    lines.push(best.describe(backups, from));
+    let mut use_disk = matches!(from, RestoreFrom::LocalDisk);
+    if !from.is_specific()
+        && let Some((text, is_newer)) = describe_disk(etcd, &best)
+    {
+        lines.push(text);
+        use_disk |= is_newer && matches!(from, RestoreFrom::Newest);
     }
     if let Some(server) = server.as_ref().filter(|_| !use_disk) {
         lines.push(describe_token(server, &best));
     }
-    let mut steps = Vec::new();
-    if let Some(target) = target {
-        let restored = requested.unwrap_or("latest");
-        steps.push(best.point_in_time_step(restored, target.flag(), backups));
-        best.path = POINT_IN_TIME_DIR.into();
-    }
-    let of_platform = match (server, etcd.platform) {
+    let steps = match (server, etcd.platform) {
         (Some(server), _) => rancher_steps(&server, &best, use_disk),
         (None, Platform::OpenShift) if Path::new(COROSYNC_CONFIG).exists() => {
             lines.push(
@@ -235,30 +241,43 @@ fn instructions(
                 );
                 use_disk = false;
             }
-            let path = best.path.display().to_string();
-            let source = if use_disk {
-                openshift::OpenShiftRestoreSource::Disk
+            let (dir, prepare) = best.prepare_directory();
+            let (source, mut steps) = if use_disk {
+                (openshift::OpenShiftRestoreSource::Disk, Vec::new())
             } else {
-                openshift::OpenShiftRestoreSource::Backup(&path)
+                (
+                    openshift::OpenShiftRestoreSource::Backup(&dir),
+                    vec![prepare],
+                )
             };
-            openshift::restore(scripts, source, best.members == Some(1))
+            steps.extend(openshift::restore(scripts, source, best.members == Some(1)));
+            steps
         }
-        (None, Platform::Kops) => kops_steps(&best),
+        (None, Platform::Kops) => {
+            lines.push(
+                "warning: etcd-manager restores only its own backups, not the data described above"
+                    .into(),
+            );
+            use_disk = false;
+            kops_steps(&best)
+        }
         _ => Vec::new(),
     };
-    steps.extend(of_platform);
+
     if use_disk {
         lines.push(
             "If no other node has newer data on disk, follow the steps below to restore etcd \
              from this node's disk."
                 .into(),
         );
-        if let (Some(_), Some(name)) = (best.revision, best.path.file_name()) {
+        if best.revision.is_some() {
             lines.push(format!(
                 "To get the steps for restoring the backup instead, run: {}",
-                ShellCommand::new(cluster_restore::COMMAND).arg(name.display())
+                ShellCommand::new(cluster_restore::COMMAND).append(best.arguments)
             ));
         }
+    } else {
+        lines.extend(best.notes);
     }
     if !steps.is_empty() {
         lines.push("Steps from the platform's documentation:".into());
@@ -295,69 +314,106 @@ async fn has_quorum(own_member: &ConnectionConfig) -> bool {
 
 struct BackupToRestore {
     path: PathBuf,
+    /// The arguments of `restore` that select the backup and its recovery point.
+    arguments: ShellCommand,
+    /// The recovery point, or `None` if there is no backup.
     revision: Option<i64>,
+    is_moved: bool,
     members: Option<usize>,
+    notes: Vec<String>,
 }
 
 impl BackupToRestore {
-    fn find_latest(etcd: &LocatedEtcd, backups: &Path) -> Self {
-        let best = best_backup_of_cluster(etcd, backups);
-        let record = best.as_ref().and_then(|best| best.metadata());
-        BackupToRestore {
-            revision: record.map(|record| record.snapshot.revision),
-            members: record.map(|record| record.members.len()),
-            path: backups.join(best.map_or("BACKUP-NAME".into(), |best| best.name)),
+    fn resolve(etcd: &LocatedEtcd, backups: &Path, from: &RestoreFrom) -> Result<Self> {
+        // The steps extract a named backup's own certificates or token.
+        let is_named = !matches!(from.backup(), (BackupSource::Latest, _));
+        let resolver = Resolver {
+            is_same_cluster: &|backup| is_named || matches_etcd_ca(etcd, backup),
+            ..Resolver::new(backups)
+        };
+        let is_requested = matches!(from, RestoreFrom::Backup(..));
+        let mut resolved = if is_requested {
+            from.resolve(&resolver)?
+        } else {
+            newest_valid_backup(&resolver)?
+        };
+        let mut source = RestoreSource::open(&resolved.backup)?;
+        source.point.clone_from(&resolved.point);
+        if is_requested {
+            resolved
+                .caveats
+                .extend(point_in_time_caveats(&source, &NoopMonitor)?);
         }
-    }
-
-    fn from_name(requested: &str, backups: &Path) -> Result<Self> {
-        let path = resolve_snapshot(requested, backups)?.path;
-        let source = RestoreSource::open(&path)?;
-        let record = source.record.as_ref();
+        let mut notes = Vec::from_iter(
+            resolved
+                .reason
+                .iter()
+                .map(|reason| format!("note: {reason}")),
+        );
+        notes.extend(resolved.caveats.iter().map(ToString::to_string));
         Ok(BackupToRestore {
-            revision: record.map(|record| record.snapshot.revision),
-            members: record.map(|record| record.members.len()),
-            path,
+            arguments: from.arguments(&resolved, backups)?,
+            path: std::path::absolute(&resolved.backup)?,
+            revision: Some(source.facts()?.current_revision),
+            is_moved: resolved.point.is_some(),
+            members: source.record.as_ref().map(|record| record.members.len()),
+            notes,
         })
     }
 
-    /// Returns the step that reconstructs a backup at a point in time, reusing this backup's
-    /// archive.
-    fn point_in_time_step(
-        &self,
-        restored: &str,
-        target: ShellCommand,
-        backups: &Path,
-    ) -> ManualStep {
-        let other_path = (backups != Path::new(DEFAULT_ROOT)).then(|| backups.display());
-        let restore = ShellCommand::new("etcd-lifeboat restore")
-            .arg(restored)
-            .append(target)
-            .option(
-                "--to-snapshot",
-                format!("{POINT_IN_TIME_DIR}/snapshot_then.db"),
-            )
-            .options("--backup-dir", other_path);
-        ManualStep {
-            text: "On this node, reconstruct a backup as of the requested point in time:".into(),
-            commands: vec![
-                format!("install -d -m 0700 {POINT_IN_TIME_DIR}"),
-                restore.into(),
-                ShellCommand::new("cp")
-                    .arg(self.path.display())
-                    .suffix("/static_kuberesources_*.tar.gz")
-                    .arg(format!("{POINT_IN_TIME_DIR}/"))
-                    .into(),
-            ],
+    fn placeholder(backups: &Path, note: String) -> Self {
+        let path = backups.join("BACKUP-NAME");
+        BackupToRestore {
+            arguments: ShellCommand::fragment().arg(path.display()),
+            path,
+            revision: None,
+            is_moved: false,
+            members: None,
+            notes: vec![note],
         }
     }
 
-    fn describe(&self, backups: &Path) -> String {
+    /// Returns a directory, and the step that fills it with the snapshot and its backup's archive.
+    /// The name is new, so that a second attempt cannot restore the data of the first.
+    fn prepare_directory(&self) -> (String, ManualStep) {
+        let dir = format!("{POINT_IN_TIME_DIR}-{}", Timestamp::now().as_millisecond());
+        let restore = ShellCommand::new("etcd-lifeboat restore")
+            .append(self.arguments.clone())
+            .flag("--replaces-cluster")
+            .option("--to-snapshot", format!("{dir}/snapshot_then.db"));
+        let files = match self.path.parent() {
+            Some(parent) if self.path.is_file() => parent,
+            _ => &self.path,
+        };
+        let step = ManualStep {
+            text: "On this node, prepare the data to restore. Stop if a command fails:".into(),
+            commands: vec![
+                ShellCommand::new("install -d -m 0700").arg(&dir).into(),
+                restore.into(),
+                ShellCommand::new("cp")
+                    .arg(files.display())
+                    .suffix("/static_kuberesources_*.tar.gz")
+                    .arg(format!("{dir}/"))
+                    .into(),
+            ],
+        };
+        (dir, step)
+    }
+
+    fn describe(&self, backups: &Path, from: &RestoreFrom) -> String {
+        let path = self.path.display();
+        let with_log = if self.is_moved {
+            ", with the change log"
+        } else {
+            ""
+        };
         match self.revision {
+            Some(revision) if from.is_specific() => {
+                format!("Using backup {path} at revision {revision}.")
+            }
             Some(revision) => format!(
-                "The most recent verified backup on this node is {} (revision {revision}). Check \
-                 whether another node has a more recent one.",
-                self.path.display()
+                "The most recent verified backup on this node is {path}{with_log} (revision \
+                 {revision}). Check whether another node has a more recent one."
             ),
             None => format!(
                 "No verified backup of this cluster was found in {}. Check the other nodes.",
@@ -365,6 +421,34 @@ impl BackupToRestore {
             ),
         }
     }
+}
+
+/// Returns what `restore --newest` would restore. It skips corrupt backups and changes.
+fn newest_valid_backup(resolver: &Resolver<'_>) -> Result<ResolvedRecoveryPoint> {
+    let (root, latest) = (
+        resolver.root,
+        resolver.resolve(&BackupSource::Latest, None)?,
+    );
+    let options = newest_source::find_options(
+        root,
+        Some(&latest.backup),
+        None,
+        SourceCheckOptions::default(),
+        &NoopMonitor,
+    );
+    let Some(newest) = newest_source::select_source(&options, root, None)? else {
+        bail!(
+            "no backup in {} is usable; run `etcd-lifeboat verify latest` for details",
+            root.display()
+        );
+    };
+    Ok(ResolvedRecoveryPoint {
+        revision: newest.point.as_ref().map(|point| point.revision),
+        backup: newest.path,
+        point: newest.point,
+        caveats: newest.caveats,
+        ..latest
+    })
 }
 
 /// Describes the member's on-disk data, and returns whether it is newer than the backup.
@@ -396,12 +480,11 @@ fn rancher_steps(
     best: &BackupToRestore,
     use_disk: bool,
 ) -> Vec<ManualStep> {
-    let path = best.path.display().to_string();
-    let backup = rancher::RancherRestoreSource::Backup(&path);
+    let backup = rancher::RancherRestoreSource::Backup(&best.arguments);
     let (source, first) = if use_disk {
         let disk = rancher::RancherRestoreSource::Disk;
         (disk, "the server with the most recent data on disk")
-    } else if best.path == Path::new(POINT_IN_TIME_DIR) {
+    } else if best.is_moved {
         (backup, "this server")
     } else {
         (backup, "the server that has the chosen backup")
@@ -457,7 +540,7 @@ fn kops_steps(best: &BackupToRestore) -> Vec<ManualStep> {
     let texts: Vec<_> = texts.collect();
     let mut steps = kops::restore(&kops::backup_stores(&texts));
     if best.revision.is_some() {
-        steps.push(kops::scratch_restore_step(&best.path.display().to_string()));
+        steps.push(kops::scratch_restore_step(&best.arguments));
     }
     steps
 }

@@ -122,7 +122,7 @@ impl DataDirBuilder {
             origin: Some(plan.origin()),
             revision: plan.target.as_ref().map(|target| target.revision),
         };
-        let moved = move_to_recovery_point(source, &reader.file, &copy, staging, monitor)?;
+        let moved = move_to_recovery_point(source, &copy, staging, monitor)?;
         let data = match &moved {
             Some((file, bytes)) => LengthLimitedFile::new(file, *bytes),
             None => LengthLimitedFile::new(&reader.file, source.data_bytes),

@@ -6,10 +6,11 @@ use crate::refusal::RestoreRefusal;
 use change_log::MultiSegmentError;
 use disk::regular_file::FileOpenError;
 use etcd_file::FileAccessError;
+use jiff::Timestamp;
 use platform::etcd_version::UnsupportedEtcdVersion;
 use repository::change_log::ChangeLogError;
 use repository::directory::RepositoryError;
-use repository::timeline::TimelineError;
+use repository::timeline::{PointInTime, TimelineError};
 use repository::verify::snapshot::VerifyError;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -128,14 +129,14 @@ pub enum RestoreError {
         nearest: String,
     },
     #[error(
-        "revision {revision} is ambiguous: etcd reached it at {older}, was reset or restored, and \
-         reached it again at {newer}. Use --at to specify a time instead"
+        "revision {revision} is ambiguous: etcd reached it at {older:.0}, was reset or restored, \
+         and reached it again at {newer:.0}. Specify a time instead: {} or {}", PointInTime::Time(*.older).flag(), PointInTime::Time(*.newer).flag()
     )]
     AmbiguousRevision {
         revision: i64,
-        /// The formatted times at which the revision was reached.
-        older: String,
-        newer: String,
+        /// The times at which the revision was reached.
+        older: Timestamp,
+        newer: Timestamp,
     },
     #[error("cannot restore revision {revision}: {problem}")]
     NotReached { revision: i64, problem: String },

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use policy::metadata::Level;
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
+use repository::logbook::file::Logbook;
 use std::path::Path;
 
 pub(super) fn choose_bump_target(
@@ -34,6 +35,7 @@ fn collect_evidence(
     for repository in &sources.repositories {
         evidence.extend(repository_evidence(repository)?);
         evidence.extend(change_log_evidence(repository));
+        evidence.extend(logbook_evidence(repository));
     }
     if let Some(data_dir) = &sources.data_dir {
         let member = StoppedMemberState::read(data_dir, sources.wal_dir.as_deref())?;
@@ -80,4 +82,14 @@ fn repository_evidence(root: &Path) -> Result<Vec<ObservedRevision>, RestoreErro
         std::iter::once(reached).chain(seen)
     });
     Ok(evidence.collect())
+}
+
+/// Returns where the last restored cluster started. It may have been lost before its first backup.
+fn logbook_evidence(root: &Path) -> Option<ObservedRevision> {
+    let restore = Logbook::for_repository(&Repository::open(root).ok()?).last_replacement()?;
+    Some(ObservedRevision {
+        from: format!("a restore on this node at {:.0}", restore.at),
+        revision: restore.what.revision?,
+        at: Some(restore.at),
+    })
 }

@@ -7,7 +7,9 @@
 //! A restored cluster is isolated from the old one: its token is derived from the restored data,
 //! and its revision is bumped past any that clients may have seen.
 
+mod backup_source;
 mod build_data_dir;
+mod caveat;
 mod copy_database;
 mod diff;
 mod error;
@@ -22,6 +24,7 @@ mod read_objects;
 pub mod recovery_options;
 mod recovery_target;
 mod refusal;
+mod resolver;
 pub mod rewrite_database;
 mod select_snapshot;
 mod settings;
@@ -34,7 +37,9 @@ mod wal_files;
 mod wal_replay;
 mod write_snapshot;
 
+pub use backup_source::{BackupSource, LATEST};
 pub use build_data_dir::{RestoreOutcome, restore};
+pub use caveat::{Caveat, CaveatKind};
 pub use copy_database::CopyMethod;
 pub use diff::{
     ChangedKey, DiffKeyState, DiffSide, DiffSummary, DiffTotals, DiffWriteError, KeyspaceDiff,
@@ -43,20 +48,21 @@ pub use diff::{
 pub use error::RestoreError;
 pub use metadata_and_cleanup::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use plan::{RestorePlan, SourceCheckOptions, plan_restore};
-pub use point_in_time::caveats::point_in_time_caveats;
+pub use point_in_time::caveats::{caveats_after_backup, point_in_time_caveats};
 pub use point_in_time::recovery_window::RestorableRange;
-pub use point_in_time::resolve_target::{resolve_recovery_point, restorable_ranges};
+pub use point_in_time::resolve_target::{PointSearch, restorable_ranges};
 pub use read_objects::{
     cluster_uid, read_stored_value, read_stored_values, read_volume_attachments,
 };
 pub use recovery_options::{CandidateBackupFilter, MemberRecoveryFiles, RecoveryOptions};
 pub use recovery_target::{
-    LostChanges, PointInTimeRevision, RecoveryTarget, ResolvedRecoveryPoint, format_utc_and_local,
+    LostChanges, PointInTimeRevision, ResolvedRecoveryPoint, format_utc_and_local,
 };
 pub use refusal::RestoreRefusal;
+pub use resolver::{HistoryChooser, OmittedChanges, ResolveError, Resolver, has_own_log};
 pub use select_snapshot::{
-    INCARNATION_PROMPT, LATEST, LatestBackup, SelectSnapshotError, SelectedSnapshot,
-    describe_backup, find_latest_backup, previous_verified_backup, resolve_snapshot,
+    INCARNATION_PROMPT, LatestBackup, SelectSnapshotError, describe_backup, find_latest_backup,
+    previous_verified_backup, related_repositories,
 };
 pub use settings::{ClusterIdSeed, ObservedRevisionSources, RestoreSettings, random_restore_id};
 pub use source::RestoreSource;

@@ -90,6 +90,11 @@ pub fn restored_cluster_id(data_dir: &Path) -> Option<String> {
     Some(read_metadata(&data_dir.join(MEMBER))?.done?.cluster_id)
 }
 
+/// Returns when a restore created this data directory, if one did.
+pub(crate) fn restored_at(data_dir: &Path) -> Option<Timestamp> {
+    Some(read_metadata(&data_dir.join(MEMBER))?.done?.restored_at)
+}
+
 fn read_metadata(dir: &Path) -> Option<RestoreMetadata> {
     let json = read_small(&dir.join(RESTORE_METADATA_FILE), MAX_METADATA_BYTES).ok()?;
     serde_json::from_slice(&json).ok()

@@ -1,5 +1,6 @@
 //! Finds the most recent state that `restore --newest` can recover without starting etcd.
 
+use crate::caveat::Caveat;
 use crate::error::RestoreError;
 use crate::plan::SourceCheckOptions;
 use crate::recovery_options::ranking::{RecoveryOptionSource, best_recovery_option};
@@ -19,6 +20,7 @@ pub struct NewestRestoreSource {
     pub path: PathBuf,
     pub point: Option<PointInTimeRevision>,
     pub is_database: bool,
+    pub caveats: Vec<Caveat>,
 }
 
 /// Lists the recovery options. `latest` is the backup that determines the incarnation, and
@@ -81,6 +83,7 @@ pub fn select_source(
     Ok(Some(NewestRestoreSource {
         path,
         point,
+        caveats: chosen.caveats.clone(),
         is_database: chosen.source.backup().is_none(),
     }))
 }

@@ -1,29 +1,11 @@
-//! Defines the target of a point-in-time recovery, and describes it to the user.
+//! Defines the data that a source and a point in time resolve to, and describes it to the user.
 
+use crate::caveat::Caveat;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use repository::timeline::IncarnationSpan;
 use std::path::PathBuf;
 use text::escape::counted;
-use text::shell::ShellCommand;
-
-/// The time or revision that the user asked to restore.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecoveryTarget {
-    Time(Timestamp),
-    Revision(i64),
-}
-
-impl RecoveryTarget {
-    /// Returns the equivalent flag of the `restore` command.
-    pub fn flag(self) -> ShellCommand {
-        let flag = ShellCommand::fragment();
-        match self {
-            RecoveryTarget::Time(time) => flag.option("--at", format!("{time:.0}")),
-            RecoveryTarget::Revision(revision) => flag.option("--at-revision", revision),
-        }
-    }
-}
 
 /// A revision to move a backup to: a later one through the change log, or an earlier one through
 /// the backup's uncompacted history.
@@ -37,13 +19,18 @@ pub struct PointInTimeRevision {
     pub revision: i64,
 }
 
-/// A recovery target resolved to a backup and a revision.
+/// A backup, and the revision to move it to.
 #[derive(Debug, Clone, Default)]
 pub struct ResolvedRecoveryPoint {
     pub backup: PathBuf,
+    /// Why `latest` selected the backup, if it did so without asking.
+    pub reason: Option<String>,
+    /// Whether a newer backup was skipped because it is unusable.
+    pub is_fallback: bool,
     /// `None` if the backup is already at `revision`.
     pub point: Option<PointInTimeRevision>,
-    pub revision: i64,
+    /// `None` if the backup was requested as it is.
+    pub revision: Option<i64>,
     /// The last time that the cluster is known to have been at `revision`.
     pub at: Option<Timestamp>,
     /// Whether the backup is newer, and has the revision in its uncompacted history.
@@ -52,8 +39,8 @@ pub struct ResolvedRecoveryPoint {
     pub lost: Option<LostChanges>,
     /// The incarnation of the recovery point, unless it is the current one.
     pub incarnation: Option<IncarnationSpan>,
-    /// Another incarnation that had different data at `revision` and cannot be restored to it.
-    pub other: Option<IncarnationSpan>,
+    /// Those that are known without reading the changes.
+    pub caveats: Vec<Caveat>,
 }
 
 /// The changes after a recovery point, which a restore discards.
@@ -82,9 +69,12 @@ pub fn format_utc_and_local(at: Timestamp, zone: &TimeZone) -> String {
 }
 
 impl ResolvedRecoveryPoint {
-    /// Returns the plan rows for the recovery point, its warnings and the data loss.
+    /// Returns the plan rows for the recovery point and the data loss.
     #[must_use]
     pub fn rows(&self, zone: &TimeZone) -> Vec<[String; 2]> {
+        let Some(revision) = self.revision else {
+            return Vec::new();
+        };
         let at = self.at.map(|at| format_utc_and_local(at, zone));
         let at = at.map_or_else(String::new, |at| format!(" at {at}"));
         let from = match &self.point {
@@ -92,22 +82,8 @@ impl ResolvedRecoveryPoint {
             Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
             Some(_) => "from the backup and the change log",
         };
-        let summary = format!("revision {}{at}, {from}", self.revision);
+        let summary = format!("revision {revision}{at}, {from}");
         let mut rows = vec![["recovery point".into(), summary]];
-        if let Some(incarnation) = &self.incarnation {
-            let text = format!(
-                "this recovery point is from before etcd was reset or restored ({incarnation}). Data \
-                 written since that reset or restore is not included"
-            );
-            rows.push(["warning".into(), text]);
-        }
-        if let Some(other) = &self.other {
-            let text = format!(
-                "this revision number was also used before etcd was reset or restored ({other}). \
-                 If you want data from that period, specify a time with --at"
-            );
-            rows.push(["warning".into(), text]);
-        }
         if let Some(lost) = self.lost {
             let since = if lost.is_earlier_incarnation {
                 ", plus everything written since etcd was reset or restored"

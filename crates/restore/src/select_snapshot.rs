@@ -1,28 +1,14 @@
-//! Resolves `latest`, a backup name or a path to a snapshot.
+//! Finds backups in a backup directory, by name or as `latest`.
 
-use super::read_objects::cluster_uid;
 use policy::metadata::BackupMetadata;
 use policy::retention::rules::BackupCandidate;
 use policy::select_latest;
 use policy::select_latest::explain_selection;
 use repository::directory::{Repository, RepositoryEntry, RepositoryEntryKind, RepositoryError};
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::io;
 use std::path::{Path, PathBuf};
 use text::escape::counted;
-
-/// The keyword that selects the best verified backup.
-pub const LATEST: &str = "latest";
-
-#[derive(Debug, Clone)]
-pub struct SelectedSnapshot {
-    /// A backup directory, or a file.
-    pub path: PathBuf,
-    /// The node's repository and the snapshot's, which show the revisions that clients have seen.
-    pub repositories: Vec<PathBuf>,
-    /// Set if the snapshot was selected with `latest`.
-    pub latest: Option<LatestBackup>,
-}
 
 #[derive(Debug, Clone)]
 pub struct LatestBackup {
@@ -33,13 +19,20 @@ pub struct LatestBackup {
     pub is_fallback: bool,
     /// The newest backups of other incarnations, which the user could also mean.
     pub others: Vec<RepositoryEntry>,
+    /// The revision that the change log leads to from each of these backups, by name.
+    pub(crate) logged_until: BTreeMap<String, i64>,
 }
 
 impl LatestBackup {
     /// Returns the name and description of each candidate. Scripts get the first one.
     pub fn options(&self) -> Vec<(&str, String)> {
-        let described =
-            |entry: &RepositoryEntry| entry.metadata().map(describe_backup).unwrap_or_default();
+        let described = |entry: &RepositoryEntry| {
+            let backup = entry.metadata().map(describe_backup).unwrap_or_default();
+            match self.logged_until.get(&entry.name) {
+                Some(revision) => format!("{backup}, with later changes up to revision {revision}"),
+                None => backup,
+            }
+        };
         let all = std::iter::once(&self.entry).chain(&self.others);
         all.map(|entry| (entry.name.as_str(), described(entry)))
             .collect()
@@ -76,6 +69,12 @@ pub enum SelectSnapshotError {
     Unknown { name: OsString, root: PathBuf },
     #[error("no verified backup in {}; run `etcd-lifeboat list` for details", .root.display())]
     None { root: PathBuf },
+    #[error("every verified backup in {} is of an empty etcd, so `latest` selects none of them. To use \
+             one anyway, specify its name, such as {name}", .root.display())]
+    OnlyEmpty { root: PathBuf, name: String },
+    #[error("no verified backup of this cluster found in {}; run `etcd-lifeboat list` to see the \
+             available backups", .root.display())]
+    OtherCluster { root: PathBuf },
 }
 
 /// Resolves `latest` in the repository `root`. Both callbacks take a backup directory:
@@ -116,6 +115,7 @@ pub fn find_latest_backup(
                     + &unreadable,
                 is_fallback: !unreadable.is_empty() || all.iter().any(is_skipped),
                 others: others.filter_map(named).collect(),
+                logged_until: BTreeMap::new(),
             }));
         }
         let foreign = best.name.clone();
@@ -178,65 +178,61 @@ pub fn previous_verified_backup(root: &Path, backup: &Path) -> Option<String> {
     Some(before.name.clone())
 }
 
-/// Resolves `latest`, the name of a backup in `root`, or a path, which need not be UTF-8.
-pub fn resolve_snapshot(
-    selector: &(impl AsRef<OsStr> + ?Sized),
-    root: &Path,
-) -> Result<SelectedSnapshot, SelectSnapshotError> {
-    let text = selector.as_ref();
-    let path = Path::new(text);
-    // An unreadable path is reported when it is opened.
-    let is_path = match path.symlink_metadata() {
-        Ok(_) => true,
-        Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+/// Explains why `latest` selects no backup.
+pub(crate) fn no_latest_backup(root: &Path) -> SelectSnapshotError {
+    let entries = match Repository::open(root).and_then(|all| all.entries()) {
+        Ok(entries) => entries,
+        Err(error) => return error.into(),
     };
-    if text != LATEST && is_path {
-        let canonical = path.canonicalize().unwrap_or_else(|_| path.into());
-        // The repository is the parent of a backup directory, or the grandparent of its snapshot.
-        let parents = canonical.ancestors().skip(1).take(2).map(Path::to_path_buf);
-        let mut repositories: Vec<_> = parents.filter(|dir| has_backups(dir)).collect();
-        // An unreadable repository is reported when its revisions are read.
-        let is_unreadable = root.symlink_metadata().is_ok() && Repository::open(root).is_err();
-        if (is_unreadable || has_backups(root))
-            && !repositories.iter().any(|known| is_same_path(known, root))
-        {
-            repositories.push(root.into());
-        }
-        return Ok(SelectedSnapshot {
-            path: path.into(),
-            repositories,
-            latest: None,
-        });
+    let verified = entries
+        .iter()
+        .filter_map(RepositoryEntry::candidate)
+        .filter(|backup| backup.verified);
+    let root = root.into();
+    match verified.max_by_key(|backup| (backup.revision > 1, backup.sequence)) {
+        None => SelectSnapshotError::None { root },
+        Some(backup) if backup.revision <= 1 => SelectSnapshotError::OnlyEmpty {
+            root,
+            name: backup.name,
+        },
+        Some(_) => SelectSnapshotError::OtherCluster { root },
     }
-    let latest = if text == LATEST {
-        let latest = find_latest_backup(root, |_| true, cluster_uid)?;
-        Some(latest.ok_or_else(|| SelectSnapshotError::None { root: root.into() })?)
-    } else {
-        // Corrupt backups match too, so that opening them reports the problem.
-        let is_named = |entry: &RepositoryEntry| {
-            text == entry.name.as_str()
-                && matches!(
-                    entry.kind,
-                    RepositoryEntryKind::Backup(_) | RepositoryEntryKind::Unreadable(_)
-                )
-        };
-        let entries = Repository::open(root).and_then(|all| all.entries());
-        if !entries.is_ok_and(|entries| entries.iter().any(is_named)) {
-            return Err(SelectSnapshotError::Unknown {
-                name: text.into(),
-                root: root.into(),
-            });
-        }
-        None
+}
+
+/// Finds a backup by name. Corrupt backups match too, so that opening them reports the problem.
+pub(crate) fn find_named_backup(name: &OsStr, root: &Path) -> Result<PathBuf, SelectSnapshotError> {
+    let is_named = |entry: &RepositoryEntry| {
+        name == entry.name.as_str()
+            && matches!(
+                entry.kind,
+                RepositoryEntryKind::Backup(_) | RepositoryEntryKind::Unreadable(_)
+            )
     };
-    let name = latest
-        .as_ref()
-        .map_or(text, |latest| latest.entry.name.as_ref());
-    Ok(SelectedSnapshot {
-        path: root.join(name),
-        repositories: vec![root.into()],
-        latest,
+    let entries = Repository::open(root).and_then(|all| all.entries());
+    if entries.is_ok_and(|entries| entries.iter().any(is_named)) {
+        return Ok(root.join(name));
+    }
+    Err(SelectSnapshotError::Unknown {
+        name: name.into(),
+        root: root.into(),
     })
+}
+
+/// Returns the snapshot's repository and the node's, which show the revisions that clients have
+/// seen.
+pub fn related_repositories(snapshot: &Path, root: &Path) -> Vec<PathBuf> {
+    let canonical = snapshot.canonicalize().unwrap_or_else(|_| snapshot.into());
+    // The repository is the parent of a backup directory, or the grandparent of its snapshot.
+    let parents = canonical.ancestors().skip(1).take(2).map(Path::to_path_buf);
+    let mut repositories: Vec<_> = parents.filter(|dir| has_backups(dir)).collect();
+    // An unreadable repository is reported when its revisions are read.
+    let is_unreadable = root.symlink_metadata().is_ok() && Repository::open(root).is_err();
+    if (is_unreadable || has_backups(root))
+        && !repositories.iter().any(|known| is_same_path(known, root))
+    {
+        repositories.push(root.into());
+    }
+    repositories
 }
 
 fn has_backups(dir: &Path) -> bool {
@@ -244,6 +240,6 @@ fn has_backups(dir: &Path) -> bool {
     entries.is_ok_and(|all| all.iter().any(|entry| entry.metadata().is_some()))
 }
 
-fn is_same_path(left: &Path, right: &Path) -> bool {
+pub(crate) fn is_same_path(left: &Path, right: &Path) -> bool {
     left.canonicalize().ok() == right.canonicalize().ok()
 }

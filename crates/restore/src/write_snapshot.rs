@@ -90,11 +90,17 @@ pub fn write_standalone_snapshot(
         let reader = copy.open_reader(source)?;
         let file = &copy.file;
         let verification = verify_against_source(source, &reader, skip_hash_check, dir, monitor)?;
+        // Each member may create its own copy of the file, so the record is normally reproducible.
+        // But a platform's script takes one file, and without a bump, nothing else would tell a
+        // second attempt from the first.
+        let mut seed = source.trailer.unwrap_or_default().to_vec();
+        if source.replaces_parent && target.is_none() && sources.data_dir.is_none() {
+            seed.extend(now.as_nanosecond().to_be_bytes());
+        }
         let origin = PlannedOrigin {
             source: &info,
             first_backup: source.first_backup(),
-            // Each member may create its own copy of the file.
-            seed: &source.trailer.unwrap_or_default(),
+            seed: &seed,
             cluster_id: None,
             start_revision: revision,
             replaces_parent: source.replaces_parent,
@@ -104,7 +110,7 @@ pub fn write_standalone_snapshot(
             members: None,
             revision: target.as_ref().map(|target| target.revision),
         };
-        let moved = move_to_recovery_point(source, &reader.file, &copy, dir, monitor)?;
+        let moved = move_to_recovery_point(source, &copy, dir, monitor)?;
         let data = match &moved {
             Some((file, bytes)) => LengthLimitedFile::new(file, *bytes),
             None => LengthLimitedFile::new(&reader.file, source.data_bytes),

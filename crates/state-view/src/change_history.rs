@@ -2,13 +2,13 @@
 
 use super::error::StateViewError;
 use super::on_disk_key_set::{OnDiskKeySet, OnDiskKeySetBuilder};
-use crate::source_selection::RequestedPoint;
 use crate::view::MAX_OPEN_ATTEMPTS;
 use change_log::{IncarnationId, LogHistory, LogRecordKind, SegmentName};
 use disk::scratch_file::ScratchDir;
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::{is_terminating, written_at};
 use repository::directory::Repository;
+use repository::timeline::PointInTime;
 use repository::timeline::time_lookup::TimeLookup;
 use repository::timeline::{IncarnationSpan, Timeline};
 use std::collections::BTreeMap;
@@ -270,7 +270,9 @@ impl ChangeHistory {
     ) -> Result<i64, StateViewError> {
         let read = span.revision_at(time);
         Ok(match self.timeline.at_time(time, &[prefix.to_vec()])? {
-            TimeLookup::Found(point) | TimeLookup::After(point, _)
+            TimeLookup::Found(point)
+            | TimeLookup::Unwatched(point, _)
+            | TimeLookup::After(point, _)
                 if point.incarnation == span.timeline_index =>
             {
                 point.revision.max(read)
@@ -374,9 +376,9 @@ impl LogSpan {
         Ok(())
     }
 
-    pub(super) fn point_at(&self, revision: i64) -> RequestedPoint {
+    pub(super) fn point_at(&self, revision: i64) -> PointInTime {
         let incarnation = self.incarnation;
-        RequestedPoint::Logged {
+        PointInTime::Logged {
             incarnation,
             revision,
         }

@@ -3,10 +3,10 @@
 use super::change_history::{ChangeHistory, KeyChange, LogSpan};
 use super::error::StateViewError;
 use super::on_disk_key_set::OnDiskKeySetBuilder;
-use crate::source_selection::RequestedPoint;
 use crate::view::PastKeyValue;
 use etcd_file::external_sort::{descending, from_descending};
 use jiff::{SignedDuration, Timestamp};
+use repository::timeline::PointInTime;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
@@ -33,9 +33,9 @@ struct Deletion {
 #[derive(Debug, Clone, Copy)]
 pub struct LastDeletion {
     /// The point just before the deletion began.
-    pub before: RequestedPoint,
+    pub before: PointInTime,
     /// The point at which the deletion was complete.
-    pub ended: RequestedPoint,
+    pub ended: PointInTime,
     /// Whether the key has not been recreated since.
     pub is_gone: bool,
 }
@@ -178,11 +178,11 @@ impl ChangeHistory {
     /// just before its own deletion.
     pub fn for_each_deleted_since(
         &self,
-        point: RequestedPoint,
+        point: PointInTime,
         prefixes: &[Vec<u8>],
         visit: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
     ) -> Result<(), StateViewError> {
-        let RequestedPoint::Logged {
+        let PointInTime::Logged {
             incarnation,
             revision,
         } = point
@@ -221,7 +221,7 @@ impl ChangeHistory {
         prefixes: &[Vec<u8>],
         classify: AccidentalDeletionClassifier<'_>,
         include_recreated: bool,
-    ) -> Result<Option<RequestedPoint>, StateViewError> {
+    ) -> Result<Option<PointInTime>, StateViewError> {
         for span in self.newest_first() {
             let mut deletions = OnDiskKeySetBuilder::new(self.scratch());
             for prefix in prefixes {

@@ -45,11 +45,13 @@ pub enum StateViewError {
          {first}. Another node or an off-site destination may have an older backup"
     )]
     TooEarly { requested: String, first: Timestamp },
+    #[error("`before-deletion` is supported only for Kubernetes objects")]
+    NoDeletion,
     #[error(
-        "the state at that time is unknown: this backup's history ends at {at:.0}, with revision \
-         {revision}. Pass that revision to --at-revision, or read from the off-site URL"
+        "this download starts at {first:.0}, and has one cluster history. For an earlier time, run \
+         `etcd-lifeboat get --from URL --at TIME`, or select another history as URL#@LINEAGE"
     )]
-    AfterDownload { at: Timestamp, revision: i64 },
+    BeforeDownload { first: Timestamp },
     #[error("revision {requested} not found: the most recent revision on this disk is {newest}")]
     TooNew { requested: i64, newest: i64 },
 }

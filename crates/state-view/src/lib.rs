@@ -14,5 +14,5 @@ pub use change_history::{ChangeHistory, HistoryGap, KeyChange};
 pub use deletion_search::{AccidentalDeletionClassifier, AccidentalDeletionVerdict, LastDeletion};
 pub use error::StateViewError;
 pub use on_disk_key_set::{OnDiskKeySet, OnDiskKeySetBuilder};
-pub use source_selection::{KeyScope, RequestedPoint};
+pub use source_selection::KeyScope;
 pub use view::{PastKeyValue, StateUncertainty, StateView};

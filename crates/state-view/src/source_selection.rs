@@ -1,26 +1,12 @@
 //! Chooses the backup and the change log segments that hold the state at a point in time.
 
 use super::error::StateViewError;
-use change_log::{IncarnationId, SegmentName, covered_until};
-use jiff::Timestamp;
+use change_log::{SegmentName, covered_until};
 use repository::directory::Repository;
+use repository::timeline::PointInTime;
+use repository::timeline::UnwatchedPeriod;
 use repository::timeline::time_lookup::TimeLookup;
 use repository::timeline::{Timeline, TimelineBackup, TimelinePoint, UnknownStateReason};
-
-/// The point in time that the user asks for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequestedPoint {
-    /// The latest known state.
-    Newest,
-    Time(Timestamp),
-    /// A revision of the current incarnation.
-    Revision(i64),
-    /// A revision of an incarnation as the change log identifies it.
-    Logged {
-        incarnation: IncarnationId,
-        revision: i64,
-    },
-}
 
 /// The keys that a query reads.
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +39,7 @@ pub(super) enum PointAccuracy {
     Exact,
     /// The requested state is unknown, so this is the last known state before it.
     Earlier(UnknownStateReason),
+    Unwatched(UnwatchedPeriod),
     /// The revision is the requested one, but the retained history does not tell its time.
     Undated,
 }
@@ -60,7 +47,7 @@ pub(super) enum PointAccuracy {
 /// Resolves `requested` to the requested state, or to the last known one before it.
 pub(super) fn resolve_point(
     timeline: &Timeline,
-    requested: RequestedPoint,
+    requested: PointInTime,
     scope: KeyScope<'_>,
     repository: &Repository,
 ) -> Result<(TimelinePoint, PointAccuracy), StateViewError> {
@@ -68,44 +55,36 @@ pub(super) fn resolve_point(
     let running = timeline.running_incarnation().ok_or_else(nothing)?;
     let newest = timeline.newest_point(running).ok_or_else(nothing)?;
     match requested {
-        RequestedPoint::Newest => Ok((newest, PointAccuracy::Exact)),
-        RequestedPoint::Time(time) => {
-            match timeline.at_time(time, &scope.prefixes())? {
-                TimeLookup::After(
-                    TimelinePoint { at, revision, .. },
-                    UnknownStateReason::NotYet,
-                ) if repository.is_single_backup() => {
-                    Err(StateViewError::AfterDownload { at, revision })
-                }
-                // Use the newest state. Commands warn separately if the log is behind.
-                TimeLookup::Found(point) | TimeLookup::After(point, UnknownStateReason::NotYet) => {
-                    Ok((point, PointAccuracy::Exact))
-                }
-                TimeLookup::After(point, reason) => Ok((point, PointAccuracy::Earlier(reason))),
-                TimeLookup::Earlier { first } => Err(StateViewError::TooEarly {
-                    requested: time.to_string(),
-                    first: first.ok_or_else(nothing)?,
-                }),
+        PointInTime::Newest => Ok((newest, PointAccuracy::Exact)),
+        PointInTime::Time(time) => match timeline.at_time(time, &scope.prefixes())? {
+            TimeLookup::Found(point) => Ok((point, PointAccuracy::Exact)),
+            TimeLookup::Unwatched(point, period) => Ok((point, PointAccuracy::Unwatched(period))),
+            TimeLookup::After(point, reason) => Ok((point, PointAccuracy::Earlier(reason))),
+            TimeLookup::Earlier { first: Some(first) } if repository.is_single_backup() => {
+                Err(StateViewError::BeforeDownload { first })
             }
-        }
-        RequestedPoint::Revision(target) if target > newest.revision => {
-            Err(StateViewError::TooNew {
-                requested: target,
-                newest: newest.revision,
-            })
-        }
-        RequestedPoint::Logged {
+            TimeLookup::Earlier { first } => Err(StateViewError::TooEarly {
+                requested: time.to_string(),
+                first: first.ok_or_else(nothing)?,
+            }),
+        },
+        PointInTime::Revision(target) if target > newest.revision => Err(StateViewError::TooNew {
+            requested: target,
+            newest: newest.revision,
+        }),
+        PointInTime::BeforeDeletion => Err(StateViewError::NoDeletion),
+        PointInTime::Logged {
             incarnation,
             revision,
         } => {
-            let incarnation = timeline
+            let number = timeline
                 .incarnation_number(incarnation)
                 .ok_or_else(nothing)?;
-            let known = timeline.at_revision(incarnation, revision)?;
+            let known = timeline.at_revision(number, Some(incarnation), revision)?;
             Ok((known.ok_or_else(nothing)?, PointAccuracy::Exact))
         }
-        RequestedPoint::Revision(revision) => {
-            Ok(match timeline.at_revision(running, revision)? {
+        PointInTime::Revision(revision) => {
+            Ok(match timeline.at_revision(running, None, revision)? {
                 Some(point) => (point, PointAccuracy::Exact),
                 None => (TimelinePoint { revision, ..newest }, PointAccuracy::Undated),
             })
@@ -121,13 +100,14 @@ pub(super) fn choose_sources(
     scope: KeyScope<'_>,
 ) -> Option<StateSources> {
     let revision = point.revision;
-    let logged = timeline.incarnation_chunks(point.incarnation);
+    let logged = timeline.chunks_of(point);
     // If the log has a gap between a backup and the requested point, deletions are unknown.
     let is_covered = |backup: &&TimelineBackup| {
         let (low, high) = backup.revision_range(revision);
         low == high || logged.iter().any(|names| covered_until(names, low) >= high)
     };
-    let backups = || timeline.backups_in(point.incarnation);
+    let usable = timeline.backups_for(point);
+    let backups = || usable.iter().copied();
     let later = || backups().filter(|backup| backup.revision >= revision);
     let newest = match scope {
         KeyScope::Key(_) => later().filter(is_covered).max_by_key(|backup| backup.at),
@@ -154,5 +134,18 @@ pub(super) fn choose_sources(
     Some(StateSources {
         backup: backup.clone(),
         segments: segments.copied().collect(),
+    })
+}
+
+/// Returns whether there is only one history, and its log connects `revision` to a backup. Then
+/// there is nothing to decide, and a query need not open every segment as a restore does.
+pub(super) fn is_plainly_covered(timeline: &Timeline, revision: i64) -> bool {
+    let chunks = timeline.log_chunks();
+    let ([(_, names)], [_]) = (chunks.as_slice(), &timeline.incarnations()[..]) else {
+        return false;
+    };
+    timeline.backups().iter().any(|backup| {
+        let (low, high) = backup.revision_range(revision);
+        covered_until(names, low) >= high
     })
 }

@@ -1,8 +1,9 @@
 //! Reads keys and values at a point in time.
 
 use super::error::StateViewError;
+use crate::source_selection::is_plainly_covered;
 use crate::source_selection::{
-    KeyScope, PointAccuracy, RequestedPoint, StateSources, choose_sources, resolve_point,
+    KeyScope, PointAccuracy, StateSources, choose_sources, resolve_point,
 };
 use change_log::key_index::KeyIndex;
 use change_log::{LogHistory, LogRecord, LoggedKeyState, MAX_RECORD_BYTES, covered_until};
@@ -13,11 +14,14 @@ use etcd_file::keyspace::{
 };
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
+use repository::change_log::ChangeLog;
 use repository::change_log::maintenance::is_ephemeral_prefix;
 use repository::change_log::taken_at;
 use repository::directory::Repository;
+use repository::timeline::PointInTime;
 use repository::timeline::{IncarnationSpan, Timeline, UnknownStateReason};
 use restore::RestoreSource;
+use restore::{Caveat, CaveatKind, PointSearch, ResolvedRecoveryPoint, RestoreError};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::ops::ControlFlow;
@@ -34,9 +38,15 @@ pub struct StateView {
     pub incarnation: Option<IncarnationSpan>,
     /// Why this state may be earlier than the requested one.
     pub unrecorded: Option<UnknownStateReason>,
+    /// Whether an earlier incarnation had other data at the requested revision.
+    pub is_ambiguous: bool,
+    /// Other ways in which the keys may differ from the requested ones.
+    pub caveats: Vec<Caveat>,
     source: RestoreSource,
     /// The revision of the backup that is read. If it equals `revision`, the log is not needed.
     backup_revision: i64,
+    /// The backup's records after this revision are ignored.
+    read_up_to: i64,
     history: LogHistory<'static>,
     /// See [`StateUncertainty::missing`].
     missing: Vec<String>,
@@ -151,63 +161,142 @@ impl StateView {
     /// Opens the backup and the log segments that hold the state at `requested`.
     pub fn open(
         repository: &Repository,
-        requested: RequestedPoint,
+        requested: PointInTime,
         scope: KeyScope<'_>,
+    ) -> Result<Self, StateViewError> {
+        Self::open_flushed(repository, requested, scope, None)
+    }
+
+    /// Like [`Self::open`]. See [`Timeline::complete_at`].
+    pub fn open_flushed(
+        repository: &Repository,
+        requested: PointInTime,
+        scope: KeyScope<'_>,
+        complete_at: Option<Timestamp>,
     ) -> Result<Self, StateViewError> {
         for _ in 1..MAX_OPEN_ATTEMPTS {
             let listed = dir_entry_names(repository.root());
-            match Self::open_once(repository, requested, scope) {
+            match Self::open_once(repository, requested, scope, complete_at) {
                 // Retention may have removed a backup before it was read.
                 Err(_) if dir_entry_names(repository.root()) != listed => {}
                 opened => return opened,
             }
         }
-        Self::open_once(repository, requested, scope)
+        Self::open_once(repository, requested, scope, complete_at)
     }
 
     fn open_once(
         repository: &Repository,
-        requested: RequestedPoint,
+        requested: PointInTime,
         scope: KeyScope<'_>,
+        complete_at: Option<Timestamp>,
     ) -> Result<Self, StateViewError> {
-        let timeline = Timeline::for_query(repository)?;
+        let mut timeline = Timeline::for_query(repository)?;
+        timeline.complete_at = complete_at;
+        let (mut caveats, mut is_ambiguous) = (Vec::new(), false);
+        if let PointInTime::Revision(revision) = requested
+            && !is_plainly_covered(&timeline, revision)
+        {
+            match PointSearch::new(repository.root(), &timeline, None)?.find_revision(revision) {
+                Ok(Some(resolved)) => {
+                    return Ok(
+                        Self::at(&resolved, scope)?.with_scratch_dir(&repository.scratch_dir())
+                    );
+                }
+                // Some keys may still be known.
+                Ok(None) => {}
+                Err(error @ RestoreError::AmbiguousRevision { .. }) => {
+                    is_ambiguous = true;
+                    caveats.push(
+                        CaveatKind::PreviousHistory
+                            .with(format!("{error}. Using the current cluster history")),
+                    );
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
         let (point, accuracy) = resolve_point(&timeline, requested, scope, repository)?;
         let sources = choose_sources(&timeline, &point, scope);
         let StateSources { backup, segments } =
             sources.ok_or(StateViewError::NoBackup { at: point.at })?;
         let history = timeline.load_history(&segments);
-        let mut revision = point.revision;
-        let (mut at, unrecorded) = match accuracy {
+        let (at, unrecorded) = match accuracy {
             PointAccuracy::Exact => (Some(point.at), None),
             PointAccuracy::Earlier(reason) => (Some(point.at), Some(reason)),
+            PointAccuracy::Unwatched(period) => {
+                caveats.push(CaveatKind::UnwatchedPeriod.with(period));
+                (Some(point.at), None)
+            }
             PointAccuracy::Undated => (None, None),
         };
-        let range = backup.revision_range(revision);
-        let mut missing = find_missing_changes(&history, range, &scope.prefixes());
-        if backup.revision < revision && missing.omits_all {
-            // The backup has the last known state.
-            (revision, at) = (backup.revision, Some(backup.at));
-            missing.prefixes.clear();
-        }
         // The key index covers only one incarnation.
         let key_index = timeline.log.key_index();
-        let logged = timeline.incarnation_chunks(point.incarnation);
+        let logged = timeline.chunks_of(&point);
         let key_index = key_index.filter(|key_index| {
             let mut names = logged.iter().flatten();
             names.any(|name| name.incarnation == key_index.incarnation())
         });
-        Ok(StateView {
-            revision,
+        let view = StateView {
+            revision: point.revision,
             at,
             incarnation: timeline.previous_incarnation(&point),
             unrecorded,
-            source: RestoreSource::open(&backup.path)?,
+            is_ambiguous,
+            caveats,
             backup_revision: backup.revision,
-            history,
-            missing: missing.prefixes,
             key_index,
             scratch_dir: repository.scratch_dir(),
-        })
+            ..Self::from_snapshot(&backup.path)?
+        };
+        Ok(view.with_history(history, scope))
+    }
+
+    /// Opens the data that a restore of `resolved` would produce.
+    pub fn at(
+        resolved: &ResolvedRecoveryPoint,
+        scope: KeyScope<'_>,
+    ) -> Result<Self, StateViewError> {
+        let mut view = Self::from_snapshot(&resolved.backup)?;
+        // Queries report a previous incarnation separately.
+        let is_reported = |caveat: &Caveat| {
+            caveat.kind == CaveatKind::PreviousHistory && resolved.incarnation.is_some()
+        };
+        view.caveats.clone_from(&resolved.caveats);
+        view.caveats
+            .retain(|caveat| caveat.affects_keys() && !is_reported(caveat));
+        view.incarnation.clone_from(&resolved.incarnation);
+        let Some(revision) = resolved.revision else {
+            return Ok(view);
+        };
+        let own = view.source.facts()?.current_revision;
+        (view.revision, view.at, view.backup_revision) = (revision, resolved.at, own.min(revision));
+        view.read_up_to = revision;
+        let Some(point) = resolved.point.as_ref().filter(|_| revision > own) else {
+            return Ok(view);
+        };
+        let log = ChangeLog::inside(&point.repository);
+        let segments = log.list_segments()?;
+        let names = segments.iter().map(|segment| &segment.name).filter(|name| {
+            name.incarnation.number == point.incarnation
+                && name.to.main() > own
+                && name.after.main() <= revision
+        });
+        Ok(view.with_history(log.history_from_segments(names).0, scope))
+    }
+
+    /// Adds the changes between the backup and the requested revision.
+    fn with_history(mut self, history: LogHistory<'static>, scope: KeyScope<'_>) -> Self {
+        let (backup, requested) = (self.backup_revision, self.revision);
+        let range = (backup.min(requested), backup.max(requested));
+        let missing = find_missing_changes(&history, range, &scope.prefixes());
+        if backup < requested && missing.omits_all {
+            // The backup has the last known state.
+            (self.revision, self.at) = (backup, self.source.record.as_ref().map(taken_at));
+            self.caveats.push(CaveatKind::UnloggedKeys.with("the change log excludes these keys, so they are as they were in the preceding backup"));
+        } else {
+            self.missing = missing.prefixes;
+        }
+        StateView { history, ..self }
     }
 
     /// Opens a backup directory or a snapshot from any tool, without the change log.
@@ -220,6 +309,9 @@ impl StateView {
             at: record.map(taken_at),
             incarnation: None,
             unrecorded: None,
+            is_ambiguous: false,
+            caveats: Vec::new(),
+            read_up_to: i64::MAX,
             backup_revision: revision,
             source,
             history: LogHistory::new(Vec::new()),
@@ -235,6 +327,11 @@ impl StateView {
             scratch_dir: dir.into(),
             ..self
         }
+    }
+
+    /// Returns whether changes to any key may be missing between the backup and this state.
+    pub fn has_gap(&self) -> bool {
+        self.missing.iter().any(String::is_empty)
     }
 
     /// Returns the snapshot that is read. The other files in its backup are from the same time.
@@ -265,8 +362,8 @@ impl StateView {
             has_prefix && is_wanted(key)
         };
         let progress = &mut |_| ControlFlow::Continue(());
-        let keys =
-            select(&database, &is_selected, &scratch, progress).map_err(self.snapshot_error())?;
+        let keys = select(&database, self.read_up_to, &is_selected, &scratch, progress)
+            .map_err(self.snapshot_error())?;
         let bolt =
             BoltFile::open(&database).map_err(|error| self.snapshot_error()(error.into()))?;
         let records = RecordsByRevision::new(&bolt, MAX_RECORD_BYTES as u64);
@@ -285,11 +382,16 @@ impl StateView {
         let mut problem = None;
         for prefix in prefixes {
             self.history
-                .for_each_state(prefix, self.revision, &mut |key, state| {
+                .for_each_state(prefix, self.revision, &mut |key, mut state| {
                     if !is_wanted(key) {
                         return ControlFlow::Continue(());
                     }
-                    let merged = merge.merge_log_key(key, state.into());
+                    if matches!(state, LoggedKeyState::Exists { revision, stored: None } if revision > self.backup_revision) {
+    // The value is too large for the log, and the backup has only an older one.
+    merge.uncertainty.add(key);
+    state = LoggedKeyState::NotCreated;
+}
+let merged = merge.merge_log_key(key, state.into());
                     merged.unwrap_or_else(|error| {
                         problem = Some(error);
                         ControlFlow::Break(())

@@ -41,7 +41,7 @@ pub struct FleetError {
 
 /// Returns at least one destination. `place` is a URL, or the path of a file.
 pub fn find(place: &str) -> Result<Vec<FleetDestination>, FleetError> {
-    let found = if place.contains("://") {
+    let found = if restore::BackupSource::is_url(place) {
         search(place)
     } else {
         read_file(Path::new(place))
@@ -52,7 +52,7 @@ pub fn find(place: &str) -> Result<Vec<FleetDestination>, FleetError> {
         Err(error) => error.to_string(),
     };
     // A URL can contain a password or a token by mistake.
-    let place = if place.contains("://") {
+    let place = if restore::BackupSource::is_url(place) {
         "the given URL"
     } else {
         place

@@ -237,10 +237,11 @@ pub fn read(
     Ok(sorter.finish()?)
 }
 
-/// Reads the live keys that match `is_wanted`. Skips values, so it is much faster than
-/// [`read`].
+/// Reads the keys that match `is_wanted` and are live at `revision`, which must not be compacted.
+/// Skips values, so it is much faster than [`read`].
 pub fn select(
     database: &dyn ReadAt,
+    revision: i64,
     is_wanted: &dyn Fn(&[u8]) -> bool,
     scratch: &dyn ScratchFileFactory,
     progress: ProgressCallback<'_>,
@@ -248,7 +249,7 @@ pub fn select(
     let database = ReadAhead::new(database).map_err(FileAccessError::read(0))?;
     let bolt = &BoltFile::open(&database)?;
     let mut sorter = KeySorter::new(scratch);
-    for_each_record(bolt, i64::MAX, progress, |record_key, _, value| {
+    for_each_record(bolt, revision, progress, |record_key, _, value| {
         let record = decode_record(&record_key, value)?;
         let key_bytes = record.key.end - record.key.start;
         if key_bytes > MAX_SELECTED_KEY_BYTES {

@@ -5,6 +5,7 @@ use crate::cli::signal_guard::SignalGuard;
 use crate::cli::{output, prompt};
 use anyhow::{Context, bail};
 use backup::stop_signal::StopSignalMonitor;
+use offsite::catalog::backups::OffsiteBackup;
 use offsite::catalog::resolve::{BackupRequest, CatalogEntry, Resolution};
 use offsite::changes::download::WantedChanges;
 use offsite::download::backup::load_metadata;
@@ -15,7 +16,9 @@ use offsite::select::downloader::{
 };
 use offsite::select::load_catalog::load_catalog;
 use offsite::select::notice::list_command;
+use offsite::select::replaced_histories;
 use offsite::store::Store;
+use repository::timeline::PointInTime;
 use restore::describe_backup;
 use text::shell::ShellCommand;
 
@@ -30,7 +33,7 @@ pub(crate) fn download(
     request: &BackupRequest<'_>,
     store: &dyn Store,
     options: &DownloadOptions<'_>,
-    changes: Option<(Option<WantedChanges>, &mut DownloadedChanges)>,
+    changes: (Option<WantedChanges>, &mut DownloadedChanges),
 ) -> anyhow::Result<DownloadedBackup> {
     let loaded = load_catalog(store, &request.filter, options.identities)?;
     let (catalog, list) = (&loaded.catalog, list_command(&store.name()));
@@ -70,7 +73,10 @@ pub(crate) fn download(
         });
         described.collect()
     };
-    let chosen = match catalog.resolve(request) {
+    let resolution = replaced_histories::resolve(store, catalog, request, &|notice| {
+        output::note(&notice.to_string())
+    });
+    let chosen = match resolution {
         Resolution::NotFound => None,
         Resolution::Answer(entry) => Some(entry),
         Resolution::RecentlyReplaced(choices) => {
@@ -96,8 +102,15 @@ pub(crate) fn download(
         }
     };
     let Some(chosen) = chosen else {
+        let is_too_early = request.not_after.is_some() && request.name.is_none();
+        let all = catalog.entries(&request.filter);
+        let earliest = earliest_point(
+            all.iter()
+                .filter(|_| is_too_early)
+                .map(|entry| entry.backup),
+        );
         bail!(
-            "no matching backup found in {}; run `{list}` to see the available backups",
+            "no matching backup found in {}; run `{list}` to see the available backups{earliest}",
             store.name()
         );
     };
@@ -106,8 +119,9 @@ pub(crate) fn download(
         bail!(
             "cannot use {}: it is newer than the requested revision, and the same cluster history \
              has no backup at or before that revision. Run `{list}` to find another backup, then \
-             specify it as URL#NAME",
-            chosen.backup.backup
+             specify it as URL#NAME{}",
+            chosen.backup.backup,
+            earliest_point(chosen.history.backups())
         );
     };
     let bar = TerminalProgress::new();
@@ -129,7 +143,7 @@ pub(crate) fn download(
         Err(FetchError::AlreadyDownloaded { path }) => Some(path),
         _ => None,
     };
-    if let Some((path, (wanted, outcome))) = path.zip(changes) {
+    if let (Some(path), (wanted, outcome)) = (path, changes) {
         *outcome = downloader.add_changes(chosen, path, wanted)?;
     }
     bar.finish();
@@ -145,11 +159,22 @@ pub(crate) fn download(
     }
 }
 
+/// Returns a sentence that names the first recovery point of `backups`, if there is one.
+fn earliest_point<'b>(backups: impl Iterator<Item = &'b OffsiteBackup>) -> String {
+    let first = backups.map(|backup| backup.created).min();
+    first.map_or_else(String::new, |time| {
+        format!(
+            ". The earliest recovery point is {}",
+            PointInTime::Time(time).flag()
+        )
+    })
+}
+
 /// Returns the last revision for `--newest`. Stopping at a gap needs the user's consent.
 pub(crate) fn accept_newest(changes: DownloadedChanges) -> anyhow::Result<Option<i64>> {
     if let Some(gap) = changes.gap {
         let revision = gap.last.revision;
-        let flag = restore::RecoveryTarget::Revision(revision).flag();
+        let flag = PointInTime::Revision(revision).flag();
         anyhow::ensure!(
             prompt::is_interactive(),
             "{gap}. To accept the loss, restore with {flag} instead of --newest"
@@ -205,7 +230,7 @@ fn replace_argument(
     argument: &str,
     exact_name: &str,
 ) -> ShellCommand {
-    let is_url = argument.contains("://");
+    let is_url = restore::BackupSource::is_url(argument);
     let url = argument.split_once('#').map_or(argument, |(url, _)| url);
     let mut exact = Some(if is_url {
         format!("{url}#{exact_name}")

@@ -51,7 +51,7 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
             "the other backup"
         };
         output::note(&format!(
-            "{question}\nDefaulting to {}.\nTo use {other}, specify it by name:\n  {}",
+            "warning: {question}\nDefaulting to {}.\nTo use {other}, specify it by name:\n  {}",
             text(first),
             others.join("\n  ")
         ));
@@ -70,15 +70,28 @@ pub(crate) fn is_interactive() -> bool {
 
 /// Prompts until the user chooses an option, and returns its index.
 pub(crate) fn choose_by_number(question: &str, options: &[String]) -> anyhow::Result<usize> {
+    choose_or_default(question, options, None)
+}
+
+/// Like [`choose_by_number`], but an empty answer selects the index `default`, if there is one.
+pub(crate) fn choose_or_default(
+    question: &str,
+    options: &[String],
+    default: Option<usize>,
+) -> anyhow::Result<usize> {
+    let hint = default.map_or_else(String::new, |index| format!(" [{}]", index + 1));
     loop {
         eprintln!("\n{question}");
         for (number, option) in (1..).zip(options) {
             eprintln!("  {number}  {option}");
         }
-        eprint!("Enter a number: ");
+        eprint!("Enter a number{hint}: ");
         let line = read_answer()?;
         if line.is_empty() {
             bail!("aborted: nothing was selected; no changes were made");
+        }
+        if let (Some(default), "") = (default, line.trim()) {
+            return Ok(default);
         }
         let number = line.trim().parse::<usize>().ok();
         if let Some(number) = number.filter(|number| (1..=options.len()).contains(number)) {

@@ -1,23 +1,23 @@
 //! Implements `etcd-lifeboat diff`.
 
-use crate::cli::backup_source::{Changes, RollForwardArgs, SourceArgs};
-use crate::cli::exit_code::{self, usage_error};
+use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::SourceRequest;
+use crate::cli::exit_code::{self};
+use crate::cli::flags::point_in_time::PointInTimeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::commands::objects::object_output;
-use crate::commands::objects::raw_keys::{
-    RawArgs, base64, escape_bytes, key_range, parse_point_in_time,
-};
-use crate::commands::objects::selector_args::PointInTimeArgs;
+use crate::commands::objects::raw_keys::{RawArgs, base64, escape_bytes, key_range};
 use etcd_file::keyspace::KeyDifferenceKind;
 use queries::raw_keys::{self, KeyRange};
 use repository::directory::DEFAULT_ROOT;
+use repository::timeline::PointInTime;
+use restore::BackupSource;
 use restore::{
-    ChangedKey, DiffKeyState, DiffSide, DiffSummary, DiffTotals, KeyspaceDiff, RecoveryTarget,
-    RestoreSource, display_kind, temporary_snapshot, write_diff_json,
+    ChangedKey, DiffKeyState, DiffSide, DiffSummary, DiffTotals, KeyspaceDiff, RestoreSource,
+    display_kind, temporary_snapshot, write_diff_json,
 };
 use serde_json::json;
-use state_view::RequestedPoint;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use text::escape::counted;
@@ -46,15 +46,15 @@ the end with --until or --at-revision (default: the most recent state available)
 
 Exit codes: 0 success (with or without differences), 1 failure, 2 usage error.")]
 #[command(mut_arg("raw", |raw| raw.requires("first").conflicts_with("wal_dir")))]
-#[command(mut_arg("moment", |at| at.visible_alias("until")))]
+#[command(mut_arg("at", |at| at.visible_alias("until")))]
 pub(crate) struct Args {
     /// Current data: a data directory, backup or snapshot file
     from: OsString,
     /// Data to compare with: a backup, snapshot file, data directory or off-site backup URL
     #[arg(required_unless_present = "raw", conflicts_with = "raw")]
-    to: Option<OsString>,
-    /// If TO is an off-site URL, include the most recent uploaded changes
-    #[arg(long, conflicts_with_all = ["moment", "to_revision", "raw"])]
+    to: Option<BackupSource>,
+    /// Include the changes recorded after TO
+    #[arg(long, conflicts_with_all = ["at", "at_revision", "raw"])]
     newest: bool,
     /// WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIR")]
@@ -65,8 +65,8 @@ pub(crate) struct Args {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
-    #[command(flatten)]
-    moment: RollForwardArgs,
+    #[command(flatten, next_help_heading = "Point-in-time recovery")]
+    point: PointInTimeArgs,
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
@@ -92,43 +92,48 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let target = args.moment.point_in_time().map_err(usage_error)?;
+    let point = args.point.parse(args.newest)?;
     let (root, dir) = (&args.backup_path, Path::new("."));
     let Some(to) = &args.to else {
-        let since = parse_point_in_time(&PointInTimeArgs {
+        let since = PointInTimeArgs {
             at: args.since,
             at_revision: args.since_revision,
-        })?;
-        let until = target.map_or(RequestedPoint::Newest, |target| match target {
-            RecoveryTarget::Time(time) => RequestedPoint::Time(time),
-            RecoveryTarget::Revision(revision) => RequestedPoint::Revision(revision),
-        });
+        };
+        let between =
+            [since.parse(false)?, point].map(|point| point.unwrap_or(PointInTime::Newest));
         let keys = key_range(&[args.from], args.raw.prefix)?;
-        return diff_raw(&keys, [since, until], root, args.output);
+        return diff_raw(&keys, between, root, args.output);
     };
-    let from = args.source.resolve(&args.from, root, dir)?;
-    let (to, resolved) =
-        args.source
-            .resolve_at(to, root, dir, Changes::from_flags(target, args.newest))?;
-    let (from, to) = (&from.selected, &to.selected);
-    if let Some(latest) = from.latest.as_ref().or(to.latest.as_ref()) {
-        output::note(&latest.reason);
-    }
+    let from_source = args
+        .source
+        .fetch(&args.from.into(), SourceRequest::new(root, None, dir))?;
+    let from = from_source.resolve()?;
+    let to_source = args
+        .source
+        .fetch(to, SourceRequest::new(root, point, dir))?;
+    let to = to_source.resolve()?;
+    to_source.warn_about_keys(&to);
     let bar = TerminalProgress::new();
-    let replayed = match resolved.and_then(|resolved| resolved.point) {
+    let replayed = match to.point {
         None => None,
         Some(point) => {
-            let mut source = RestoreSource::open(&to.path)?;
+            let mut source = RestoreSource::open(&to.backup)?;
             source.point = Some(point);
+            for caveat in restore::point_in_time_caveats(&source, &bar)?
+                .iter()
+                .filter(|caveat| caveat.affects_keys())
+            {
+                bar.print(&caveat.to_string());
+            }
             Some(temporary_snapshot(&source, &bar)?)
         }
     };
     let to_path = replayed
         .as_ref()
-        .map_or(&to.path, |replayed| &replayed.path);
-    let mut difference = KeyspaceDiff::read(&from.path, to_path, args.wal_dir.as_deref(), &bar)?;
+        .map_or(&to.backup, |replayed| &replayed.path);
+    let mut difference = KeyspaceDiff::read(&from.backup, to_path, args.wal_dir.as_deref(), &bar)?;
     if replayed.is_some() {
-        difference.to.path.clone_from(&to.path);
+        difference.to.path.clone_from(&to.backup);
     }
     match args.output {
         Format::Json => write_diff_json(&difference, &mut std::io::stdout().lock(), &bar)?,
@@ -140,7 +145,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 /// Prints the keys whose values differ between two points in time.
 fn diff_raw(
     keys: &KeyRange,
-    between: [RequestedPoint; 2],
+    between: [PointInTime; 2],
     root: &Path,
     format: Format,
 ) -> anyhow::Result<u8> {

@@ -33,6 +33,8 @@ pub(crate) struct Args {
 
 fn format_recovery_window(repository: &Repository) -> String {
     const SHOWN: usize = 3;
+    // A start that is rounded to the minute would be outside the window.
+    const EXACT: &str = "%Y-%m-%d %H:%M:%S UTC";
     let entries = repository.entries().map_err(RestoreError::from);
     let spans = entries.and_then(|entries| restorable_ranges(repository, &entries));
     let mut spans = match spans {
@@ -42,8 +44,8 @@ fn format_recovery_window(repository: &Repository) -> String {
     // A single-revision span is just a backup, which already has a row.
     spans.retain(|span| span.from.revision < span.to.revision);
     let newest = spans.iter().rev().take(SHOWN).map(|span| {
-        let from = span.from.at.strftime(TIME_FORMAT);
-        let to = span.to.at.strftime(TIME_FORMAT);
+        let from = span.from.at.strftime(EXACT);
+        let to = span.to.at.strftime(EXACT);
         format!("{from} to {to}")
     });
     let newest = newest.collect::<Vec<_>>().join(", ");

@@ -1,11 +1,15 @@
 //! Implements `etcd-lifeboat restore`.
 
-use crate::cli::backup_source::{Changes, ResolvedSource, RollForwardArgs, SourceArgs};
+use crate::cli::backup_source::LocalSource;
+use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::SourceRequest;
 use crate::cli::exit_code::{self, usage_error};
+use crate::cli::flags::point_in_time::PointInTimeArgs;
 use crate::cli::flags::revision_bump::{BumpArgs, parse_bump};
 use crate::cli::output::{self, Format};
 use crate::cli::process_setup::runtime;
 use crate::cli::progress_bar::TerminalProgress;
+use crate::cli::prompt;
 use crate::commands::cluster_restore::terminal::options_table;
 use anyhow::Context;
 use jiff::Timestamp;
@@ -17,20 +21,24 @@ use repository::directory::DEFAULT_ROOT;
 use repository::logbook::LogbookEvent;
 use repository::logbook::event::{RestoreEvent, truncate_problem};
 use repository::logbook::file::record_event;
+use repository::timeline::PointInTime;
+use restore::BackupSource;
 use restore::new_cluster::initial_cluster::{InitialCluster, parse_peer_urls};
 use restore::new_cluster::revision_bump::{BumpedRevision, RevisionBump};
 use restore::new_cluster::token::RestoreId;
 use restore::newest_source;
 use restore::recovery_options::ranking::best_recovery_option;
 use restore::{
-    ClusterIdSeed, CopyMethod, LATEST, ObservedRevisionSources, PointInTimeRevision,
-    RecoveryTarget, RestoreError, RestorePlan, RestoreSettings, SelectSnapshotError,
-    SelectedSnapshot, SourceCheckOptions, StoppedMemberState, VerificationMethod, is_locked,
-    plan_restore, point_in_time_caveats, previous_verified_backup, random_restore_id, restore,
+    Caveat, OmittedChanges, ResolveError, ResolvedRecoveryPoint, RestoreSource,
+    related_repositories,
+};
+use restore::{
+    ClusterIdSeed, CopyMethod, ObservedRevisionSources, RestoreError, RestorePlan, RestoreSettings,
+    SourceCheckOptions, StoppedMemberState, VerificationMethod, is_locked, plan_restore,
+    point_in_time_caveats, previous_verified_backup, random_restore_id, restore,
     write_standalone_snapshot,
 };
 use serde::Serialize;
-use std::ffi::OsString;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -66,11 +74,11 @@ Exit codes: 0 success, 1 failure, 2 usage error.")]
 pub(crate) struct Args {
     /// Backup to restore: a name, `latest`, a path to a backup or snapshot file, or an off-site URL
     #[arg(required_unless_present = "newest")]
-    snapshot: Option<OsString>,
+    snapshot: Option<BackupSource>,
     /// Restore the most recent recoverable state. Uses the backups, the change log and, if
-    /// --replaces is set, the previous data directory. With an off-site URL, uses the most recent
-    /// uploaded changes
-    #[arg(long, conflicts_with_all = ["moment", "to_revision", "restore_id"])]
+    /// --replaces is set, the previous data directory. With a specific SNAPSHOT or URL, uses the
+    /// changes recorded after that backup
+    #[arg(long, conflicts_with_all = ["at", "at_revision", "restore_id"])]
     newest: bool,
     /// Path to the new data directory, which must be empty if it exists [default: NAME.etcd]
     #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
@@ -136,8 +144,8 @@ pub(crate) struct Args {
     /// Ignored; accepted for compatibility with etcdutl
     #[arg(long, value_name = "BYTES", hide = true)]
     initial_memory_map_size: Option<u64>,
-    #[command(flatten)]
-    moment: RollForwardArgs,
+    #[command(flatten, next_help_heading = "Point-in-time recovery")]
+    point: PointInTimeArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -176,20 +184,61 @@ struct RestoreResult {
     encryption: Vec<EncryptedResources>,
 }
 
+/// Adds the caveats to the JSON output.
+#[derive(Serialize)]
+struct WithCaveats<T> {
+    #[serde(flatten)]
+    result: T,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    caveats: Vec<Caveat>,
+}
+
+/// The data to restore.
+struct Selection {
+    /// Keeps a download alive.
+    source: LocalSource,
+    resolved: ResolvedRecoveryPoint,
+    /// Whether it is a recovery option, whose changes have been read and whose caveats are printed.
+    is_validated: bool,
+    /// Whether it is a member's database, which has no SHA-256.
+    is_database: bool,
+}
+
+impl Selection {
+    /// Reads the changes, and prints and returns all caveats.
+    fn caveats(
+        &self,
+        source: &RestoreSource,
+        bar: &TerminalProgress,
+    ) -> Result<Vec<Caveat>, RestoreError> {
+        let mut caveats = self.resolved.caveats.clone();
+        if !self.is_validated {
+            caveats.extend(point_in_time_caveats(source, bar)?);
+            caveats
+                .iter()
+                .for_each(|caveat| bar.print(&caveat.to_string()));
+        }
+        Ok(caveats)
+    }
+}
+
 pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     args.replaces_cluster |= args.replaces.is_some();
     let bump = parse_bump(&args.bump).map_err(usage_error)?;
-    let target_point = args.moment.point_in_time().map_err(usage_error)?;
-    let (source, point) = args.find_source(target_point)?;
-    let selected = &source.selected;
-    if let Some(out) = &args.to_snapshot {
-        return write_snapshot_file(&args, out, selected, (target_point, point), bump);
+    let point = args.point.parse(args.newest)?;
+    if args.to_snapshot.is_some() {
+        args.check_snapshot_flags(point, bump)?;
     }
-    let (settings, advertised) = args.settings(selected, point, bump).map_err(usage_error)?;
+    let selected = args.select(point)?;
+    if let Some(out) = &args.to_snapshot {
+        return write_snapshot_file(&args, out, &selected, bump);
+    }
+    let (settings, advertised) = args.settings(&selected, bump).map_err(usage_error)?;
     let started = Instant::now();
     let bar = TerminalProgress::new();
     let now = Timestamp::now();
-    let with_hint = |error| suggest_previous_backup(error, &args.backup_path, &selected.path);
+    let with_hint =
+        |error| suggest_previous_backup(error, &args.backup_path, &selected.resolved.backup);
     let plan = plan_restore(&settings, &advertised, now).map_err(with_hint)?;
     for warning in plan.target.iter().flat_map(|target| &target.warnings) {
         bar.print(&output::one_line(&format!("warning: {warning}")));
@@ -197,6 +246,16 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     let quota = default_quota_warning(plan.source().data_bytes, plan.facts.has_no_space);
     if let Some(warning) = quota {
         bar.print(&format!("warning: {warning}"));
+    }
+    for omission in plan
+        .source()
+        .record
+        .iter()
+        .flat_map(|record| record.omissions())
+    {
+        bar.print(&output::one_line(&format!(
+            "warning: not in this backup: {omission}"
+        )));
     }
     if let ClusterIdSeed::Token(_) = settings.identity {
         bar.print(
@@ -207,19 +266,13 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     if let Some(warning) = split_brain_warning(&args.backup_path, &plan) {
         bar.print(&output::one_line(&warning));
     }
-    // Without a SNAPSHOT argument, the caveats have already been printed.
-    let caveats = args
-        .snapshot
-        .is_some()
-        .then(|| point_in_time_caveats(plan.source(), &bar));
-    for caveat in caveats.iter().flatten().flatten() {
-        bar.print(&output::one_line(&format!("note: {caveat}")));
-    }
-    let (verification, restored) = if args.plan {
+    let caveats = selected.caveats(plan.source(), &bar).or_else(|error| {
         // A corrupt backup also breaks change log replay, so report the corruption first.
-        let verification = plan.verify_source(&bar).map_err(with_hint)?;
-        caveats.transpose()?;
-        (verification, None)
+        plan.verify_source(&bar).and(Err(error))
+    });
+    let caveats = caveats.map_err(with_hint)?;
+    let (verification, restored) = if args.plan {
+        (plan.verify_source(&bar).map_err(with_hint)?, None)
     } else {
         let restored = restore(&plan, now, &bar).map_err(with_hint)?;
         record_in_logbook(&args.backup_path, &plan);
@@ -237,7 +290,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
         revision: plan.revision(),
         took_ms: started.elapsed().as_millis() as u64,
         snapshot: plan.source().path.display().to_string(),
-        url: source.url.clone(),
+        url: selected.source.url(),
         to_revision: plan.settings.point.as_ref().map(|point| point.revision),
         data_dir: plan.settings.data_dir.display().to_string(),
         token: plan.token.clone(),
@@ -252,7 +305,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
         encryption: record.map_or_else(Vec::new, |record| record.encryption.clone()),
     };
     let text = match args.output {
-        Format::Json => output::json(&result)?,
+        Format::Json => output::json(&WithCaveats { result, caveats })?,
         Format::Table => render_result(&plan, &result),
     };
     output::print(&text);
@@ -263,7 +316,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
 fn split_brain_warning(backup_path: &Path, plan: &RestorePlan) -> Option<String> {
     // Dropping the runtime would wait for a hung DNS lookup and delay the restore.
     let runtime = ManuallyDrop::new(runtime().ok()?);
-    let node = runtime.block_on(LocalNode::load(backup_path, (None, None), None));
+    let node = runtime.block_on(LocalNode::load(backup_path, None, None));
     let members = plan.facts.membership.as_ref();
     let members = members.map_or(&[][..], |all| &all.members);
     let peers = runtime.block_on(recovery::peers_with_quorum(&node.ok()?, members));
@@ -294,6 +347,7 @@ fn record_in_logbook(backup_path: &Path, plan: &RestorePlan) {
     let event = LogbookEvent::Restore(RestoreEvent {
         operation: "restore".into(),
         undone: false,
+        replaces: plan.settings.replaces_parent,
         from: Some(truncate_problem(&plan.source().path.to_string_lossy())),
         revision: Some(plan.revision()),
         data_dir: Some(truncate_problem(&plan.settings.data_dir.to_string_lossy())),
@@ -377,34 +431,21 @@ fn render_result(plan: &RestorePlan, result: &RestoreResult) -> String {
 fn write_snapshot_file(
     args: &Args,
     out: &Path,
-    selected: &SelectedSnapshot,
-    (target_point, point): (Option<RecoveryTarget>, Option<PointInTimeRevision>),
+    selected: &Selection,
     bump: RevisionBump,
 ) -> anyhow::Result<u8> {
-    if bump == RevisionBump::None && target_point.is_none() && !args.newest {
-        return Err(usage_error(
-            "--to-snapshot requires --bump-revision, --bump-to-revision, --at or \
-             --at-revision; otherwise the new snapshot would be identical to the original",
-        ));
-    }
     let bar = TerminalProgress::new();
-    let mut source = restore::RestoreSource::open(&selected.path)?;
-    source.point = point;
+    let mut source = RestoreSource::open(&selected.resolved.backup)?;
+    source.point.clone_from(&selected.resolved.point);
     source.replaces_parent = args.replaces_cluster;
-    // An error is ignored here because it recurs when the snapshot is written.
-    let caveats = args
-        .snapshot
-        .is_some()
-        .then(|| point_in_time_caveats(&source, &bar));
-    for caveat in caveats.iter().flatten().flatten() {
-        bar.print(&output::one_line(&format!("note: {caveat}")));
-    }
+    // An error recurs when the snapshot is written, after the backup has been verified.
+    let caveats = selected.caveats(&source, &bar);
     let (written, target) = write_standalone_snapshot(
         &source,
         out,
         bump,
         &args.revision_sources(selected),
-        args.skip_hash_check,
+        args.skip_hash_check || selected.is_database,
         Timestamp::now(),
         &bar,
     )?;
@@ -421,7 +462,10 @@ fn write_snapshot_file(
         output::note(&format!("warning: {source}: {verification}"));
     }
     let text = match args.output {
-        Format::Json => output::json(&written)?,
+        Format::Json => output::json(&WithCaveats {
+            result: written,
+            caveats: caveats?,
+        })?,
         Format::Table => format!(
             "{}\nrevision {}: {}\n",
             written.snapshot.display(),
@@ -439,44 +483,138 @@ impl Args {
         self.data_dir.clone().unwrap_or_else(default)
     }
 
-    /// Returns the snapshot to restore and the point in time to roll it forward to.
-    fn find_source(
-        &mut self,
-        target_point: Option<RecoveryTarget>,
-    ) -> anyhow::Result<(ResolvedSource, Option<PointInTimeRevision>)> {
-        // Download an off-site backup to the disk that it will be restored on.
-        let data_dir = self.data_dir();
-        let destination = self.to_snapshot.as_ref().unwrap_or(&data_dir);
-        let scratch_dir = destination.parent().filter(|dir| dir.is_dir());
-        let scratch_dir = scratch_dir.unwrap_or(Path::new(".")).to_path_buf();
-        let Some(snapshot) = &self.snapshot else {
-            return self.find_newest(&scratch_dir);
-        };
-        let root = &self.backup_path;
-        let (source, resolved) = self.source.resolve_at(
-            snapshot,
-            root,
-            &scratch_dir,
-            Changes::from_flags(target_point, self.newest),
-        )?;
-        source.explain_latest();
-        if let Some(resolved) = &resolved {
-            let rows = resolved.rows(&TimeZone::system());
-            output::note(output::table(["RECOVERY POINT", ""], rows).trim_end());
+    fn check_snapshot_flags(
+        &self,
+        point: Option<PointInTime>,
+        bump: RevisionBump,
+    ) -> anyhow::Result<()> {
+        if bump == RevisionBump::None && point.is_none() && !self.replaces_cluster {
+            return Err(usage_error(
+                "--to-snapshot requires --bump-revision, --bump-to-revision, --newest, --at or \
+                 --at-revision; otherwise the new snapshot would have the same data as the original",
+            ));
         }
-        Ok((source, resolved.and_then(|resolved| resolved.point)))
+        let flags = [
+            ("--name", self.name != DEFAULT_NAME),
+            (
+                "--initial-cluster",
+                self.initial_cluster != format!("{DEFAULT_NAME}={DEFAULT_URL}"),
+            ),
+            (
+                "--initial-cluster-token",
+                self.initial_cluster_token.is_some(),
+            ),
+            (
+                "--initial-advertise-peer-urls",
+                self.initial_advertise_peer_urls != DEFAULT_URL,
+            ),
+            ("--restore-id", self.restore_id.is_some()),
+            (
+                "--etcd-version",
+                self.etcd_version.is_some() && !self.newest,
+            ),
+        ];
+        for (flag, _) in flags.iter().filter(|(_, is_given)| *is_given) {
+            output::note(&format!("warning: {flag} has no effect on a snapshot file"));
+        }
+        Ok(())
     }
 
-    fn find_newest(
+    fn select(&mut self, point: Option<PointInTime>) -> anyhow::Result<Selection> {
+        // Download an off-site backup to the disk that it will be restored on.
+        let destination = self.to_snapshot.clone().unwrap_or_else(|| self.data_dir());
+        let scratch_dir = destination
+            .parent()
+            .filter(|dir| dir.is_dir())
+            .unwrap_or(Path::new("."));
+        let given = self.snapshot.as_ref().unwrap_or(&BackupSource::Latest);
+        let request = SourceRequest::new(&self.backup_path, point, scratch_dir);
+        if self.newest && *given == BackupSource::Latest {
+            let source = self.source.fetch(
+                given,
+                SourceRequest {
+                    point: None,
+                    ..request
+                },
+            )?;
+            let latest = match source.resolve() {
+                Err(ResolveError::Select(_)) => None,
+                latest => Some(latest?.backup),
+            };
+            return self.select_newest(source, latest.as_deref());
+        }
+        let source = self.source.fetch(given, request)?;
+        let mut resolved = source.resolve()?;
+        match (source.omitted_changes(&resolved), source.url()) {
+            (None, _) => {}
+            (Some(omitted), _) if !self.wants_newest(&source, omitted)? => {
+                resolved.caveats.push(omitted.caveat())
+            }
+            (Some(_), None) => return self.select_newest(source, Some(&resolved.backup)),
+            (Some(_), Some(url)) => {
+                // Add the changes to the backup that has just been downloaded.
+                let download_dir = resolved.backup.parent().unwrap_or(scratch_dir);
+                let request = SourceRequest {
+                    point: Some(PointInTime::Newest),
+                    download_dir,
+                    is_kept: true,
+                    ..request
+                };
+                resolved = self
+                    .source
+                    .fetch(&BackupSource::Url(url), request)?
+                    .resolve()?;
+            }
+        }
+        let rows = resolved.rows(&TimeZone::system());
+        if !rows.is_empty() {
+            output::note(output::table(["RECOVERY POINT", ""], rows).trim_end());
+        }
+        Ok(Selection {
+            source,
+            resolved,
+            is_validated: false,
+            is_database: false,
+        })
+    }
+
+    /// Asks whether to include the changes after the backup, unless the user has named that backup.
+    fn wants_newest(&self, source: &LocalSource, omitted: OmittedChanges) -> anyhow::Result<bool> {
+        let is_named = source
+            .offsite
+            .as_ref()
+            .map_or(source.source != BackupSource::Latest, |offsite| {
+                offsite.is_named
+            });
+        // The members of one cluster must not get different answers.
+        let is_shared = self.restore_id.is_some()
+            || self.initial_cluster_token.is_some() && self.initial_cluster.contains(',');
+        if is_named || is_shared || !prompt::is_interactive() {
+            return Ok(false);
+        }
+        let options = [
+            "the newest state, as with --newest".into(),
+            format!("only the backup (revision {})", omitted.after),
+        ];
+        let question = format!(
+            "warning: {}.\nWhat do you want to restore?",
+            omitted.describe()
+        );
+        Ok(prompt::choose_or_default(&question, &options, Some(0))? == 0)
+    }
+
+    /// Selects the best recovery option in the cluster history of the backup `latest`.
+    fn select_newest(
         &mut self,
-        scratch_dir: &Path,
-    ) -> anyhow::Result<(ResolvedSource, Option<PointInTimeRevision>)> {
+        source: LocalSource,
+        latest: Option<&Path>,
+    ) -> anyhow::Result<Selection> {
+        if self.skip_hash_check {
+            output::note(
+                "warning: --skip-hash-check has no effect on the choice of the newest state",
+            );
+        }
         let root = &self.backup_path;
-        let latest = match self.source.resolve(LATEST, root, scratch_dir) {
-            Ok(latest) => Some(latest.selected.path),
-            Err(error) if error.is::<SelectSnapshotError>() => None,
-            Err(error) => return Err(error),
-        };
         let wal_dir = self.replaced_wal_dir.as_deref();
         let replaced = self.replaces.as_deref().map(|data_dir| (data_dir, wal_dir));
         if let Some((path, _)) = replaced.filter(|(data_dir, _)| is_locked(data_dir)) {
@@ -490,13 +628,8 @@ impl Args {
             skip_hash_check: false,
             allow_corrupt_alarm: self.allow_corrupt_alarm,
         };
-        let options = newest_source::find_options(
-            root,
-            latest.as_deref(),
-            replaced,
-            accepted,
-            &TerminalProgress::new(),
-        );
+        let options =
+            newest_source::find_options(root, latest, replaced, accepted, &TerminalProgress::new());
         let rows = best_recovery_option(&options.all)
             .map(|best| output::table(["NEWEST", ""], options.rows(best)));
         let text = options_table(&options.all) + &rows.unwrap_or_default();
@@ -512,8 +645,7 @@ impl Args {
                  stopped member's data directory"
                 )
             })?;
-        let source = self.source.resolve(&newest.path, root, scratch_dir)?;
-        self.skip_hash_check = newest.is_database;
+
         // An unreadable data directory cannot inform the revision bump. The table above has already
         // reported the problem.
         if replaced
@@ -521,12 +653,23 @@ impl Args {
         {
             (self.replaces, self.replaced_wal_dir) = (None, None);
         }
-        Ok((source, newest.point))
+        let resolved = ResolvedRecoveryPoint {
+            backup: newest.path,
+            point: newest.point,
+            caveats: newest.caveats,
+            ..ResolvedRecoveryPoint::default()
+        };
+        Ok(Selection {
+            source,
+            resolved,
+            is_validated: true,
+            is_database: newest.is_database,
+        })
     }
 
-    fn revision_sources(&self, selected: &SelectedSnapshot) -> ObservedRevisionSources {
+    fn revision_sources(&self, selected: &Selection) -> ObservedRevisionSources {
         ObservedRevisionSources {
-            repositories: selected.repositories.clone(),
+            repositories: related_repositories(&selected.resolved.backup, &self.backup_path),
             data_dir: self.replaces.clone(),
             wal_dir: self.replaced_wal_dir.clone(),
             known: Vec::new(),
@@ -536,8 +679,7 @@ impl Args {
     /// Returns the restore settings and the member's advertised peer URLs.
     fn settings(
         &self,
-        selected: &SelectedSnapshot,
-        point: Option<PointInTimeRevision>,
+        selected: &Selection,
         bump: RevisionBump,
     ) -> anyhow::Result<(RestoreSettings, Vec<String>)> {
         let cluster = InitialCluster::parse(&self.initial_cluster)?;
@@ -558,8 +700,8 @@ impl Args {
             },
         };
         let settings = RestoreSettings {
-            source: selected.path.clone(),
-            point,
+            source: selected.resolved.backup.clone(),
+            point: selected.resolved.point.clone(),
             data_dir: self.data_dir(),
             wal_dir: self.wal_dir.clone(),
             name: self.name.clone(),
@@ -568,7 +710,7 @@ impl Args {
             bump,
             id: random_restore_id()?.as_str().into(),
             etcd_version,
-            skip_hash_check: self.skip_hash_check,
+            skip_hash_check: self.skip_hash_check || selected.is_database,
             allow_corrupt_alarm: self.allow_corrupt_alarm,
             revision_sources: self.revision_sources(selected),
             replaces_parent: self.replaces_cluster,

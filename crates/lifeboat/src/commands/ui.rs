@@ -3,13 +3,15 @@
 use super::objects::kubectl_plugin::NodeSelectionArgs;
 use super::objects::object_output::warning_printer;
 use super::objects::selector_args::EtcdPrefixArgs;
-use crate::cli::backup_source::{Changes, SourceArgs};
+use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::SourceRequest;
 use crate::cli::process_setup::{runtime, stop_on_signals};
 use crate::cli::{exit_code, output};
 use anyhow::Context;
 use queries::local::session::LocalSession;
 use queries::local::{LocalHistory, LocalHistoryOptions};
 use repository::directory::{DEFAULT_ROOT, Repository};
+use restore::{BackupSource, has_own_log};
 use std::path::{PathBuf, absolute};
 use text::shell::ShellCommand;
 use tokio::runtime::Runtime;
@@ -116,7 +118,10 @@ pub(crate) fn run(args: Args, program: &'static str) -> anyhow::Result<u8> {
             .entries()
             .is_ok_and(|entries| entries.iter().any(|entry| entry.metadata().is_some()))
     };
-    if args.from.is_none() || Repository::open(&from).is_ok_and(has_backups) {
+    let source = BackupSource::from(from.clone().into_os_string());
+    if args.from.is_none()
+        || source != BackupSource::Latest && Repository::open(&from).is_ok_and(has_backups)
+    {
         let repository = Repository::open(&from)?;
         if let Some(backup) = repository.download_with_changes() {
             let backup = backup.display();
@@ -137,7 +142,7 @@ pub(crate) fn run(args: Args, program: &'static str) -> anyhow::Result<u8> {
             },
         );
     }
-    let all = Changes::Since(jiff::Timestamp::MIN);
+
     // Without the guard, Ctrl-C would exit before a decrypted download is removed.
     #[cfg(feature = "offsite")]
     let _guard = crate::cli::signal_guard::SignalGuard::new()?;
@@ -146,12 +151,17 @@ pub(crate) fn run(args: Args, program: &'static str) -> anyhow::Result<u8> {
         "--offsite-key",
         args.source.offsite_key.iter().map(|file| file.display()),
     );
-    let (source, dir) = args
-        .source
-        .resolve_history(from.as_ref(), DEFAULT_ROOT.as_ref(), all)?;
-    let backend = match dir {
-        Some(dir) => UiBackend::Directory(Repository::open(&dir)?, options),
-        None => UiBackend::Snapshot(source.selected.path.clone(), options),
+    let dir = std::env::temp_dir();
+    let request = SourceRequest {
+        since: Some(jiff::Timestamp::MIN),
+        ..SourceRequest::new(DEFAULT_ROOT.as_ref(), None, &dir)
+    };
+    let source = args.source.fetch(&source, request)?;
+    let backup = source.resolve()?.backup;
+    let backend = if has_own_log(&backup) {
+        UiBackend::Directory(Repository::open(&backup)?, options)
+    } else {
+        UiBackend::Snapshot(backup, options)
     };
     let flags = flags.option("--from", &name);
     serve(
@@ -178,7 +188,7 @@ fn serve(runtime: Runtime, args: &Args, target: UiTarget) -> anyhow::Result<u8> 
     let is_download = args
         .from
         .iter()
-        .any(|from| from.to_string_lossy().contains("://"));
+        .any(|from| BackupSource::is_url(&from.to_string_lossy()));
     let result = runtime.block_on(async {
         let stop = stop_on_signals()?;
         tokio::select! {

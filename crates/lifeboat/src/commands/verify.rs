@@ -1,6 +1,7 @@
 //! Implements `etcd-lifeboat verify`.
 
-use crate::cli::backup_source::{ResolvedSource, SourceArgs};
+use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::{LocalSource, SourceRequest};
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::etcd_connection::ConnectionArgs;
 use crate::cli::output::{self, Format};
@@ -10,8 +11,11 @@ use crate::cli::verify_report::format_report;
 use clap::ValueEnum;
 use etcd_client::ConnectionConfig;
 use repository::directory::DEFAULT_ROOT;
+use repository::timeline::PointInTime;
 use repository::verify::changes::verify_changes;
+use repository::verify::report::VerifyCheck;
 use repository::verify::snapshot::{VerifyLevel, VerifyOptions, verify, verify_against_member};
+use restore::BackupSource;
 use std::path::PathBuf;
 
 /// Verify that a snapshot is complete and restorable, and show its details
@@ -42,7 +46,7 @@ Exit codes: 0 verified, 1 corrupt or could not be verified, 2 usage error.")]
 pub(crate) struct Args {
     /// Backup name, `latest`, a backup's directory, a snapshot file, or an off-site backup URL
     #[arg(value_name = "SNAPSHOT")]
-    path: PathBuf,
+    snapshot: BackupSource,
     /// Directory that contains the backups
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
@@ -72,10 +76,8 @@ enum LevelArg {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (options, against) = args.options().map_err(usage_error)?;
-    let source = args.find_source()?;
-    let path = source
-        .as_ref()
-        .map_or(&args.path, |source| &source.selected.path);
+    let source = args.fetch(options.level)?;
+    let path = &source.resolve()?.backup;
     let bar = TerminalProgress::new();
     let mut report = match against {
         None => verify(path, &options, &bar),
@@ -87,7 +89,28 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         verify_changes(path, &args.backup_path, report, &bar);
     }
     bar.finish();
-    let report = report?;
+    let mut report = report?;
+    if let Some(offsite) = &source.offsite
+        && let Some(gap) = &offsite.gap
+    {
+        if offsite.is_named {
+            // The changes after an older backup expire before the backup does.
+            output::note(&format!("warning: {gap}"));
+        } else {
+            report.ok = false;
+            report
+                .checks
+                .retain(|check| check.name != "changes" || check.ok != Some(true));
+            report.checks.push(VerifyCheck {
+                name: "changes",
+                ok: Some(false),
+                detail: gap.clone(),
+                took_ms: 0,
+                errors: Vec::new(),
+                warnings: Vec::new(),
+            });
+        }
+    }
     output::print(&match args.output {
         Format::Json => output::json(&report)?,
         Format::Table => format_report(&report.file.display().to_string(), &report),
@@ -96,22 +119,22 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 impl Args {
-    /// Resolves a backup name or off-site URL. Returns `None` for a filesystem path.
-    fn find_source(&self) -> anyhow::Result<Option<ResolvedSource>> {
-        let is_name = |name: &&str| !name.contains(std::path::is_separator) || name.contains("://");
-        let name = self.path.to_str().filter(is_name);
-        let Some(name) = name.filter(|_| self.path.symlink_metadata().is_err()) else {
-            return Ok(None);
-        };
+    /// Downloads an off-site backup with the changes that `--newest` would use.
+    fn fetch(&self, level: VerifyLevel) -> anyhow::Result<LocalSource> {
         // A node's /tmp is often in memory, and a laptop's folders are often synced to a cloud.
         let dir = if os::SUPPORTS_NODES {
             ".".into()
         } else {
             std::env::temp_dir()
         };
-        let source = self.source.resolve(name, &self.backup_path, &dir)?;
-        source.explain_latest();
-        Ok(Some(source))
+        let point = (level == VerifyLevel::Content).then_some(PointInTime::Newest);
+        let request = SourceRequest {
+            accepts_gap: true,
+            ..SourceRequest::new(&self.backup_path, point, &dir)
+        };
+        let mut source = self.source.fetch(&self.snapshot, request)?;
+        source.point = None;
+        Ok(source)
     }
 
     fn options(&self) -> Result<(VerifyOptions, Option<ConnectionConfig>), String> {

@@ -2,9 +2,10 @@
 //! and the last known state of volumes.
 
 use super::error::ObjectRestoreError;
-use super::history_source::{ObjectHistorySource, PastObjects, PointInTime};
+use super::history_source::{ObjectHistorySource, PastObjects};
 use crate::plan::{ObjectId, array_items, possibly_retained_volumes, set_field, uses_claim};
 use jiff::Timestamp;
+use queries::PointInTime;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +34,7 @@ pub async fn add_custom_resource_data(
         let PastObjects { objects, .. } = match at_revision {
             Some(at_revision) => at_revision,
             // Older servers support only timestamps.
-            None => get(at.map_or(PointInTime::Latest, PointInTime::Time)).await?,
+            None => get(at.map_or(PointInTime::Newest, PointInTime::Time)).await?,
         };
         let is_owned = |object: &Value| {
             let id = ObjectId::from_object(object);

@@ -16,6 +16,9 @@ pub enum ObjectRestoreError {
          command for each namespace"
     )]
     MixedSelection,
+    #[error("cannot restore the state at that time: {reason}; use the closest earlier recovery point \
+         instead: {}", queries::PointInTime::Time(*.nearest).flag())]
+    Unrecorded { reason: String, nearest: Timestamp },
     #[error("{problem}\nNamespace {namespace} does not currently exist. Check the spelling.")]
     UnknownNamespace { namespace: String, problem: String },
     #[error("cannot read live objects from the cluster: {}", api_error_message(.0))]

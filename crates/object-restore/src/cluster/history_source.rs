@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use kubernetes_objects::FieldChange;
+use queries::PointInTime;
 use serde_json::Value;
 
 pub type ObjectHistoryError = Box<dyn std::error::Error + Send + Sync>;
@@ -24,14 +25,6 @@ pub trait ObjectHistorySource {
 
     /// Returns the free space in etcd, if known.
     fn free_bytes(&self) -> impl Future<Output = Option<u64>>;
-}
-
-#[derive(Debug, Clone, Copy)]
-pub enum PointInTime {
-    Latest,
-    Time(Timestamp),
-    Revision(i64),
-    BeforeDeletion,
 }
 
 pub struct PastObjects {

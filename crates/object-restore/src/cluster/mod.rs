@@ -33,7 +33,7 @@ pub use event::{AppliedChangeKind, ObjectRestoreEvent, RestoreEventSink};
 pub use export_manifests::{ExportedManifest, export_manifests};
 pub use field_changes::ObjectFieldChanges;
 pub use history_source::{
-    ObjectHistoryError, ObjectHistorySource, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
+    ObjectHistoryError, ObjectHistorySource, ObjectLog, ObjectLogEntry, PastObjects,
 };
 pub use live_objects::{argo_applications, counted_kind, is_namespace_terminating};
 pub use plan_restore::{RestorePlanRequest, ValidatedRestorePlan, plan_restore};

@@ -14,8 +14,9 @@ use super::undo::find_irreversible;
 use crate::plan::{ObjectId, ObjectRestoreOptions, gitops_warnings};
 use crate::requested_objects::{is_partial_selection, missing_names, selected_namespace};
 use jiff::Timestamp;
+use queries::PointInTime;
 use queries::remote::command;
-use queries::{GetQuery, ObjectSelector, PointInTime};
+use queries::{GetQuery, ObjectSelector};
 use text::display::with_causes;
 use text::escape::one_line;
 
@@ -40,7 +41,7 @@ pub struct PreparedRestore {
     pub missing: Vec<String>,
     /// The reasons why the plan is incomplete.
     pub problems: Vec<String>,
-    history_warning: Option<String>,
+    history_warnings: Vec<String>,
     request: RestoreRequest,
 }
 
@@ -66,6 +67,20 @@ pub async fn prepare_restore(
         }
         read => read?,
     };
+    // Exporting manifests only reads, so the closest earlier state will do.
+    if let (Some(requested), Some(nearest), false) =
+        (request.at.time(), past.at, request.keep_originals)
+    {
+        // Older servers report a time beyond the end of their log only as outdated.
+        let is_behind = past.is_outdated && requested.duration_since(nearest).as_secs() > 0;
+        let behind = is_behind.then_some("no change log covers that time yet");
+        if let Some(reason) = past.unrecorded.as_deref().or(behind) {
+            return Err(ObjectRestoreError::Unrecorded {
+                reason: one_line(reason),
+                nearest,
+            });
+        }
+    }
     let missing = missing_names(resources, &past.objects);
     if !missing.is_empty() && past.problems.is_empty() {
         let missing = missing.join(", ");
@@ -87,7 +102,7 @@ pub async fn prepare_restore(
         at: past.at,
         missing,
         problems: past.problems,
-        history_warning: past.warning,
+        history_warnings: Vec::from_iter(past.warnings),
         request,
     })
 }
@@ -153,7 +168,7 @@ impl PreparedRestore {
                  or resource type does not exist yet"
             ));
         }
-        warnings.extend(self.history_warning.iter().chain(&self.problems).cloned());
+        warnings.extend(self.history_warnings.iter().chain(&self.problems).cloned());
         if let Some((namespace, at)) = selected_namespace(resources).zip(self.at) {
             let earlier = check_earlier_deletion(history, &namespace, at).await;
             warnings.extend(earlier.iter().map(ToString::to_string));

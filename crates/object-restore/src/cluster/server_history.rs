@@ -2,10 +2,12 @@
 //! the objects from their responses.
 
 use super::history_source::{
-    ObjectHistoryError, ObjectHistorySource, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
+    ObjectHistoryError, ObjectHistorySource, ObjectLog, ObjectLogEntry, PastObjects,
 };
 use crate::plan::ObjectId;
 use jiff::Timestamp;
+use queries::PointInTime;
+use queries::QueryWarning;
 use queries::remote::{BackupServerClient, command};
 use queries::result_line::{
     ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
@@ -13,6 +15,7 @@ use queries::result_line::{
 use queries::{GetQuery, LogQuery, ObjectSelector};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use text::escape::one_line;
 
 pub struct ServerHistory {
     pub servers: BackupServerClient,
@@ -31,16 +34,9 @@ impl ObjectHistorySource for ServerHistory {
         &self,
         resources: &[String],
         namespace: Option<&str>,
-        point: PointInTime,
+        at: PointInTime,
     ) -> Result<PastObjects, ObjectHistoryError> {
-        let (at, default_namespace) = match point {
-            PointInTime::Latest => (queries::PointInTime::Newest, ""),
-            PointInTime::Time(at) => (queries::PointInTime::Time(at), ""),
-            PointInTime::Revision(revision) => {
-                (queries::PointInTime::Revision(revision), "default")
-            }
-            PointInTime::BeforeDeletion => (queries::PointInTime::BeforeDeletion, ""),
-        };
+        let default_namespace = at.revision().map_or("", |_| "default");
         let objects = selector(resources, namespace.unwrap_or(default_namespace));
         let command = command::get(&GetQuery { objects, at });
         let FetchedObjects {
@@ -94,8 +90,11 @@ pub(super) struct FetchedObjects {
     pub(super) at: Option<Timestamp>,
     /// The revision at that time, if it belongs to the current incarnation.
     pub(super) revision: Option<i64>,
-    /// Set if the objects may be older than requested.
-    pub(super) warning: Option<String>,
+    /// Why the objects are from an earlier time than the requested one.
+    pub(super) unrecorded: Option<String>,
+    /// Whether the node lacks the newest changes.
+    pub(super) is_outdated: bool,
+    pub(super) warnings: BTreeSet<String>,
     /// Messages about anything that could not be read.
     pub(super) problems: Vec<String>,
 }
@@ -107,7 +106,9 @@ impl FetchedObjects {
         let mut seen = BTreeSet::new();
         for response in responses {
             merged.at = merged.at.max(response.at);
-            merged.warning = merged.warning.or(response.warning);
+            merged.unrecorded = merged.unrecorded.or(response.unrecorded);
+            merged.is_outdated |= response.is_outdated;
+            merged.warnings.extend(response.warnings);
             merged.problems.extend(response.problems);
             let objects = response.objects.into_iter();
             let new = objects.filter(|object| seen.insert(ObjectId::from_object(object)));
@@ -125,9 +126,16 @@ impl FetchedObjects {
                     revision,
                     incarnation,
                     unrecorded,
-                    ..
+                    outdated,
+                    warnings,
                 } => {
-                    fetched.warning = unrecorded.as_deref().map(earlier_state_warning);
+                    let previous = incarnation
+                        .clone()
+                        .map(|span| QueryWarning::EarlierIncarnation(span).to_string());
+                    let earlier = unrecorded.as_deref().map(earlier_state_warning);
+                    let all = warnings.iter().chain(&previous).chain(&earlier);
+                    fetched.warnings = all.map(|warning| one_line(warning)).collect();
+                    (fetched.unrecorded, fetched.is_outdated) = (unrecorded, outdated.is_some());
                     fetched.at = at;
                     fetched.revision = Some(revision).filter(|_| incarnation.is_none());
                 }

@@ -11,7 +11,9 @@ pub fn pin_commands(notes: &str, at: Option<Timestamp>, requested: PointInTime) 
     const RESTORE: &str = "kubectl lifeboat restore";
     let restore = ShellCommand::new(RESTORE);
     let (restore, at) = match requested {
-        PointInTime::Revision(revision) => (restore.option("--at-revision", revision), None),
+        PointInTime::Revision(revision) | PointInTime::Logged { revision, .. } => {
+            (restore.option("--at-revision", revision), None)
+        }
         PointInTime::Time(time) => (restore.option("--at", time), at),
         PointInTime::Newest | PointInTime::BeforeDeletion => (restore, at),
     };

@@ -4,7 +4,7 @@ use super::dynamic_client::{DynamicClient, WriteMode, http_status};
 use super::error::ObjectRestoreError;
 use super::event::{AppliedChangeKind, ObjectRestoreEvent, RestoreEventSink};
 use super::field_changes::ObjectFieldChanges;
-use super::history_source::{ObjectHistorySource, PointInTime};
+use super::history_source::ObjectHistorySource;
 use super::undo_file::{self, UndoProgress, cluster_id};
 use super::write_object::{
     MAX_ATTEMPTS, WrittenObject, restore_field_ownership, set_managed_fields,
@@ -16,6 +16,7 @@ use crate::plan::{
 use cluster_client::api_error_message;
 use jiff::Timestamp;
 use kubernetes_objects::diff_fields;
+use queries::PointInTime;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

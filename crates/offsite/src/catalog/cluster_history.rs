@@ -35,9 +35,9 @@ pub struct ClusterHistory {
     pub nodes: Vec<NodeHistory>,
     pub successor: Option<Succession>,
     /// The ID of the history that replaced this one according to its origin record.
-    pub(super) replaced_by: Option<usize>,
+    pub(crate) replaced_by: Option<usize>,
     /// The ID of the history that this one was restored from, and their last shared revision.
-    pub(super) shared_past: Option<(usize, i64)>,
+    pub(crate) shared_past: Option<(usize, i64)>,
 }
 
 /// A node history with the cluster history that it belongs to.
@@ -255,7 +255,7 @@ impl ClusterHistory {
         self.nodes.iter().all(NodeHistory::is_empty)
     }
 
-    pub(super) fn start(&self) -> Timestamp {
+    pub(crate) fn start(&self) -> Timestamp {
         start(&self.nodes)
     }
 

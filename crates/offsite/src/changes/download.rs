@@ -18,8 +18,10 @@ use disk::staging_dir::HiddenStagingDir;
 use disk::{durable_file, scratch_file};
 use jiff::Timestamp;
 use repository::change_log::ChangeLog;
+use repository::change_log::withdrawn::WithdrawnChanges;
+use repository::timeline::PointInTime;
 
-use restore::{RecoveryTarget, RestoreSource};
+use restore::RestoreSource;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -33,7 +35,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WantedChanges {
     /// One chain from the backup up to this point, or else to the newest change.
-    Until(Option<RecoveryTarget>),
+    Until(Option<PointInTime>),
     /// Everything since this time, with any gaps.
     Since(Timestamp),
 }
@@ -44,6 +46,7 @@ pub struct ChangeReader<'r> {
     identities: Option<&'r AgeIdentities>,
     required_signer: Option<&'r str>,
     signers: BTreeMap<UploadLineageId, String>,
+    withdrawn: BTreeMap<UploadLineageId, Vec<WithdrawnChanges>>,
     pub changes: HistoryChanges<'r>,
     /// Why bundles were skipped.
     pub problems: Vec<FetchError>,
@@ -74,6 +77,7 @@ impl<'r> ChangeReader<'r> {
             identities,
             required_signer,
             signers: BTreeMap::new(),
+            withdrawn: BTreeMap::new(),
             changes: HistoryChanges::new(catalog, chosen, listed),
             problems: Vec::new(),
         })
@@ -244,7 +248,7 @@ impl<'r> ChangeReader<'r> {
         Ok(())
     }
 
-    /// Learns the signing key of a bundle's lineage from its newest readable manifest.
+    /// Learns a lineage's signing key and withdrawn changes from its newest readable manifest.
     fn load_signer(&mut self, bundle: &ChangeBundle) -> Result<(), FetchError> {
         let lineage = bundle.chain.lineage;
         if self.signers.contains_key(&lineage) {
@@ -267,7 +271,9 @@ impl<'r> ChangeReader<'r> {
                 break;
             }
         }
-        self.signers.insert(lineage, loaded?.head.signer);
+        let head = loaded?.head;
+        self.signers.insert(lineage, head.signer);
+        self.withdrawn.insert(lineage, head.withdrawn);
         Ok(())
     }
 
@@ -310,6 +316,19 @@ impl<'r> ChangeReader<'r> {
             }
             out.write_all(data).map_err(write_error(Path::new(&name)))?;
             segment = header.segment.parse::<SegmentName>().ok();
+            let mut withdrawn = self
+                .withdrawn
+                .get(&bundle.chain.lineage)
+                .into_iter()
+                .flatten();
+            if let Some(segment) = &segment
+                && withdrawn.any(|range| range.applies_to(segment, header.last_withdrawal))
+            {
+                return Err(invalid(
+                    bundle,
+                    "its node withdrew it, because it did not match a backup",
+                ));
+            }
         }
         let segment = segment.filter(|name| (name.after, name.to) == (bundle.after, bundle.to));
         segment.ok_or_else(|| invalid(bundle, "its name does not match its contents"))

@@ -7,7 +7,7 @@ use crate::catalog::resolve::CatalogEntry;
 use crate::format::{ChangeBundle, UploadLineageId, UploaderRole};
 use change_log::TimestampedRevision;
 use jiff::{SignedDuration, Timestamp};
-use restore::RecoveryTarget;
+use repository::timeline::PointInTime;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -173,7 +173,7 @@ impl<'c> HistoryChanges<'c> {
 
     /// Selects the chain that leads from a backup at revision `base` to `target`, or as far as
     /// possible.
-    pub fn select(&self, base: i64, target: Option<RecoveryTarget>) -> ChangeSelection {
+    pub fn select(&self, base: i64, target: Option<PointInTime>) -> ChangeSelection {
         let paths = |bundles| {
             group_by_chain(bundles)
                 .into_iter()
@@ -188,17 +188,24 @@ impl<'c> HistoryChanges<'c> {
         };
         let rolled_back = newest_after(&self.rolled_back, base);
         let reaching = |mut path: Vec<ChangeBundle>| {
-            let last = path.iter().position(|bundle| match target {
-                Some(RecoveryTarget::Time(time)) => bundle.until >= time,
-                Some(RecoveryTarget::Revision(revision)) => end_of(bundle).revision >= revision,
-                None => false,
-            })?;
+            let last = match target? {
+                // The changes of one second can be spread over several bundles.
+                PointInTime::Time(time) => path
+                    .iter()
+                    .position(|bundle| bundle.until > time)
+                    .or_else(|| path.iter().rposition(|bundle| bundle.until == time))?,
+                point => {
+                    let revision = point.revision()?;
+                    path.iter()
+                        .position(|bundle| end_of(bundle).revision >= revision)?
+                }
+            };
             path.truncate(last + 1);
             Some(path)
         };
         // A chain that was first read after a time does not show what the state was then.
         let time = match target {
-            Some(RecoveryTarget::Time(time)) => time,
+            Some(PointInTime::Time(time)) => time,
             _ => Timestamp::MAX,
         };
         let starts_in_time =
@@ -208,9 +215,9 @@ impl<'c> HistoryChanges<'c> {
             .filter_map(reaching);
         let until = |path: &Vec<ChangeBundle>| path.last().map(|last| last.until);
         let found = match target {
-            Some(RecoveryTarget::Revision(revision)) if revision <= base => Some(Vec::new()),
+            Some(PointInTime::Revision(revision)) if revision <= base => Some(Vec::new()),
             // Around a rollback, a time means what was running then, and a revision its last use.
-            Some(RecoveryTarget::Time(_)) => candidates.min_by_key(until),
+            Some(PointInTime::Time(_)) => candidates.min_by_key(until),
             _ => candidates.max_by_key(until),
         };
         if let Some(bundles) = found {

@@ -84,6 +84,7 @@ struct OutgoingBundle {
     segment: SegmentName,
     file: File,
     sent_parts: u32,
+    last_withdrawal: Option<i64>,
 }
 
 /// Everything that one step works with.
@@ -376,6 +377,8 @@ impl Chain {
         bundle: ChangeBundle,
     ) -> Result<Option<OutgoingBundle>, UploadError> {
         let (log, view) = (context.log, context.view);
+        // Read first: a segment that can still be opened afterward has not been withdrawn.
+        let last_withdrawal = log.withdrawn_changes().last().map(|last| last.number);
         let names = overlapping(view, bundle.after, bundle.to)
             .chain(view.segments.last().map(|last| last.name));
         let opened: Result<Option<Vec<_>>, _> = names.map(|name| self.open(log, &name)).collect();
@@ -425,6 +428,7 @@ impl Chain {
                 segment,
                 file,
                 sent_parts: 0,
+                last_withdrawal,
             }))
         };
         build().map_err(|source| UploadError::Bundle {
@@ -477,7 +481,13 @@ impl OutgoingBundle {
             let mut data = Vec::with_capacity(PART_BYTES as usize);
             (&self.file).seek(io::SeekFrom::Start(u64::from(self.sent_parts) * PART_BYTES))?;
             (&self.file).take(PART_BYTES).read_to_end(&mut data)?;
-            data = PartHeader::encode(&name, &self.segment.to_string(), &data, signer.key_pair())?;
+            data = PartHeader::encode(
+                &name,
+                &self.segment.to_string(),
+                self.last_withdrawal,
+                &data,
+                signer.key_pair(),
+            )?;
             encode_object(&data, Some(recipients))
         };
         let object = encode().map_err(UploadError::Seal)?;

@@ -180,6 +180,9 @@ pub struct PartHeader {
     pub signer: String,
     /// The file name of the segment.
     pub segment: String,
+    /// The number of the node's last withdrawal of changes before it read the segment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_withdrawal: Option<i64>,
 }
 
 impl PartHeader {
@@ -187,6 +190,7 @@ impl PartHeader {
     pub fn encode(
         name: &str,
         segment: &str,
+        last_withdrawal: Option<i64>,
         data: &[u8],
         signer: &Ed25519KeyPair,
     ) -> Result<Vec<u8>, serde_json::Error> {
@@ -195,6 +199,7 @@ impl PartHeader {
             key: name.into(),
             signer: hex(signer.public_key().as_ref()),
             segment: segment.into(),
+            last_withdrawal,
         })?;
         bytes.reserve_exact(1 + data.len() + SIGNATURE_BYTES);
         bytes.push(b'\n');
@@ -257,7 +262,7 @@ mod tests {
         #[test]
         fn any_modification_is_rejected(data: Vec<u8>, at: prop::sample::Index, bit in 0..8) {
             let key = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
-            let mut bytes = PartHeader::encode(NAME, "segment", &data, &key).unwrap();
+            let mut bytes = PartHeader::encode(NAME, "segment", None, &data, &key).unwrap();
             prop_assert_eq!(PartHeader::decode(&bytes, NAME).unwrap().1, &data[..]);
             prop_assert!(PartHeader::decode(&bytes, &NAME.replace("2of", "1of")).is_err());
             prop_assert!(PartHeader::decode(&bytes[..at.index(bytes.len())], NAME).is_err());

@@ -3,6 +3,7 @@
 use super::extents::{self, PackExtent, UNIT_BYTES};
 use crate::format::lineage_label::LineageLabel;
 use crate::format::object_key::{OffsiteObjectKey, OffsiteObjectKind};
+use repository::change_log::withdrawn::WithdrawnChanges;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use text::display::hex;
@@ -29,6 +30,9 @@ pub struct ManifestHeader {
     /// Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<LineageLabel>,
+    /// Uploaded changes of this lineage that must not be used.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withdrawn: Vec<WithdrawnChanges>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,6 +228,7 @@ mod tests {
                 hash: "cd".repeat(32),
             }],
             logbook: String::new(),
+            withdrawn: Vec::new(),
             label: None,
         }
     }

@@ -6,7 +6,7 @@ use crate::catalog::resolve::BackupRequest;
 use crate::format::{ParseLineageIdError, UploadLineage, UploadLineageId};
 use crate::store::{DestinationConfigError, StoreUrl};
 use repository::directory::parse_backup_time;
-use restore::RecoveryTarget;
+use repository::timeline::PointInTime;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ParseBackupUrlError {
@@ -61,11 +61,16 @@ impl<'t> BackupUrl<'t> {
         })
     }
 
+    /// Returns whether the URL selects one backup by name.
+    pub fn names_backup(&self) -> bool {
+        self.backup.is_some()
+    }
+
     /// Returns a request for the most recent matching backup up to `target`.
-    pub fn request(&self, target: Option<RecoveryTarget>) -> BackupRequest<'_> {
+    pub fn request(&self, target: Option<PointInTime>) -> BackupRequest<'_> {
         let (not_after, not_above) = match target {
-            Some(RecoveryTarget::Time(time)) => (Some(time), None),
-            Some(RecoveryTarget::Revision(revision)) if self.backup.is_none() => {
+            Some(PointInTime::Time(time)) => (Some(time), None),
+            Some(PointInTime::Revision(revision)) if self.backup.is_none() => {
                 (None, Some(revision))
             }
             _ => (None, None),

@@ -3,54 +3,27 @@
 use crate::catalog::resolve::CatalogEntry;
 use crate::changes::download::{ChangeReader, WantedChanges};
 use crate::download::error::{ChangeGap, FetchError};
-use crate::download::file_assembly::write_error;
 use crate::select::downloader::BackupDownloader;
 use crate::select::notice::SelectionNotice;
 use change_log::TimestampedRevision;
-use repository::change_log::ChangeLog;
-use restore::{RecoveryTarget, RestoreSource};
-use std::path::{Path, PathBuf};
+use restore::OmittedChanges;
+use restore::RestoreSource;
+use std::path::Path;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DownloadedChanges {
     /// The last downloaded revision, if there were changes.
     pub end: Option<i64>,
     pub gap: Option<ChangeGap>,
-    /// Whether the history has any uploaded changes.
-    is_continuous: bool,
-}
-
-impl DownloadedChanges {
-    /// Turns the parent of a temporary download into a backup directory that can answer queries
-    /// about `target`. Returns `None` if there is only the backup.
-    pub fn into_repository(
-        self,
-        backup: &Path,
-        target: Option<RecoveryTarget>,
-    ) -> Result<Option<PathBuf>, FetchError> {
-        let Some(root) = backup
-            .parent()
-            .filter(|_| self.is_continuous || matches!(target, Some(RecoveryTarget::Revision(_))))
-        else {
-            return Ok(None);
-        };
-        if let Some(gap) = target.and(self.gap) {
-            return Err(gap.into());
-        }
-        if self.end.is_some() {
-            disk::durable_file::rename(
-                ChangeLog::inside(backup).dir(),
-                ChangeLog::inside(root).dir(),
-            )
-            .map_err(write_error(root))?;
-        }
-        Ok(Some(root.into()))
-    }
+    /// The changes after the backup, if none were wanted.
+    pub omitted: Option<OmittedChanges>,
+    /// Whether etcd has been reset or restored since this history.
+    pub is_previous: bool,
 }
 
 impl BackupDownloader<'_> {
     /// Downloads changes from the history of `chosen` into the backup at `path`. If none are
-    /// wanted, only mentions that they exist.
+    /// wanted, only finds out whether there are any.
     pub fn add_changes(
         &self,
         chosen: CatalogEntry<'_>,
@@ -68,19 +41,25 @@ impl BackupDownloader<'_> {
             Some(WantedChanges::Since(since)) => since,
             _ => base.at,
         };
+        let is_previous = chosen.history.is_previous();
         let keys = (self.options.identities, self.options.signer);
         let reader = ChangeReader::new(self.store, (&self.loaded.catalog, chosen), keys, since);
         let Some(wanted) = wanted else {
-            match reader.map(|reader| reader.changes.select(base.revision, None)) {
-                Ok(newest) => newest
-                    .beyond_gap
-                    .or(newest.end())
-                    .into_iter()
-                    .map(SelectionNotice::NewerChanges)
-                    .for_each(notify),
-                Err(error) => notify(SelectionNotice::ChangesUnknown(&error)),
-            }
-            return Ok(DownloadedChanges::default());
+            let newest = match reader.map(|reader| reader.changes.select(base.revision, None)) {
+                Ok(newest) => newest.beyond_gap.or(newest.end()),
+                Err(error) => {
+                    notify(SelectionNotice::ChangesUnknown(&error));
+                    None
+                }
+            };
+            return Ok(DownloadedChanges {
+                omitted: newest.map(|newest| OmittedChanges {
+                    after: base.revision,
+                    newest,
+                }),
+                is_previous,
+                ..DownloadedChanges::default()
+            });
         };
         let mut reader = reader?;
         let selection = reader.download(&backup, base.revision, wanted, self.monitor)?;
@@ -126,7 +105,8 @@ impl BackupDownloader<'_> {
         Ok(DownloadedChanges {
             end: selection.end().map(|end| end.revision),
             gap,
-            is_continuous,
+            omitted: None,
+            is_previous,
         })
     }
 }

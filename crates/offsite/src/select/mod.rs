@@ -5,3 +5,4 @@ pub mod changes;
 pub mod downloader;
 pub mod load_catalog;
 pub mod notice;
+pub mod replaced_histories;

@@ -14,13 +14,23 @@ pub type SelectionNoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
 /// Something that the user should know, but that does not prevent the download.
 #[derive(Debug, thiserror::Error)]
 pub enum SelectionNotice<'n> {
-    #[error("note: the destination also has changes made after this backup, up to {:.0} (revision {}). To \
-         include them, add --newest", .0.at, .0.revision)]
-    NewerChanges(TimestampedRevision),
     #[error("the destination has changes up to {:.0} (revision {})", .0.at, .0.revision)]
     NewestChange(TimestampedRevision),
     #[error("this cluster history has no uploaded changes after the backup")]
     NoChanges,
+    #[error(
+        "note: this cluster was restored to revision {shared}. The history that it replaced reached \
+         revision {reached}; to use that one, select URL#@{}", .parent.key.lineage.id
+)]
+    Replaced {
+        shared: i64,
+        reached: i64,
+        parent: &'n OffsiteBackup,
+    },
+    #[error(
+        "warning: this revision belongs to a cluster history that a restore has since replaced"
+    )]
+    RevisionWasRolledBack,
     #[error("warning: another cluster history has changes up to {:.0} (revision {}). To use them instead, \
          select URL#@{lineage}", .end.at, .end.revision)]
     ChangesElsewhere {

@@ -26,6 +26,7 @@ use disk::progress::ProgressMonitor;
 use etcd_file::LengthLimitedFile;
 use etcd_file::bolt::{BoltFile, unused_blocks_sequential};
 use jiff::Timestamp;
+use repository::change_log::withdrawn::WithdrawnChanges;
 use repository::directory::{Repository, StoredBackup};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read};
@@ -45,6 +46,7 @@ pub struct UploadSettings<'s> {
     pub signer: &'s ManifestSigner,
     /// The node's logbook, or empty.
     pub logbook: String,
+    pub withdrawn: Vec<WithdrawnChanges>,
     /// Upload only if part of the last off-site backup is lost.
     pub only_if_lost: bool,
 }
@@ -502,6 +504,7 @@ impl<'s> UploadSession<'s> {
             packs: packs.collect(),
             files: std::mem::take(&mut self.files),
             logbook: self.settings.logbook.clone(),
+            withdrawn: self.settings.withdrawn.clone(),
             label: Some(label.clone()),
         };
         let manifest = Manifest::encode(head, &self.map, self.settings.signer.key_pair());

@@ -15,6 +15,7 @@ use crate::upload_state::{LastUpload, UploadState};
 use disk::progress::ProgressMonitor;
 use jiff::Timestamp;
 use policy::retention::rules::last_of_previous_incarnations;
+use repository::change_log::ChangeLog;
 use repository::directory::{
     Repository, RepositoryEntry, RepositoryError, StoredBackup, describe_imported,
 };
@@ -77,6 +78,7 @@ impl NodeUploader<'_> {
             keep: self.keep,
             signer,
             logbook: String::from_utf8_lossy(logbook).into_owned(),
+            withdrawn: Vec::new(),
             only_if_lost: false,
         }
     }
@@ -119,6 +121,7 @@ impl NodeUploader<'_> {
             .unwrap_or_default();
         let settings = UploadSettings {
             only_if_lost,
+            withdrawn: ChangeLog::for_repository(&repository).withdrawn_changes(),
             ..self.settings(&signer, &logbook)
         };
         let upload = |backup: &StoredBackup| {

@@ -183,6 +183,7 @@ impl Year {
             keep: OffsiteRetention::default(),
             signer: &ManifestSigner::load_or_create(&states).unwrap(),
             logbook: String::new(),
+            withdrawn: Vec::new(),
             only_if_lost: false,
         };
         upload_backup(

@@ -4,28 +4,25 @@ use super::history_source::LocalHistory;
 use super::last_deletion_time::{ResolvedTime, before_deletion};
 use super::object_decoder::ObjectDecoder;
 use crate::error::{QueryError, Result};
-use crate::query::{GetQuery, PointInTime, ResultLineSink};
+use crate::query::{GetQuery, ResultLineSink};
 use crate::result_line::{ResultLine, wire_name};
 use disk::scratch_file::ScratchDir;
 use kubernetes_objects::LabelSelector;
 use kubernetes_objects::object_selection::{ObjectSelection, VOLUMES};
 use repository::directory::Repository;
+use repository::timeline::PointInTime;
 use state_view::{
-    ChangeHistory, KeyScope, OnDiskKeySetBuilder, PastKeyValue, RequestedPoint, StateUncertainty,
-    StateViewError,
+    ChangeHistory, KeyScope, OnDiskKeySetBuilder, PastKeyValue, StateUncertainty, StateViewError,
 };
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
 fn resolve(source: &LocalHistory, query: &GetQuery) -> Result<ResolvedTime> {
     match (query.at, source.repository()) {
-        (PointInTime::Revision(revision), _) => Ok(RequestedPoint::Revision(revision).into()),
-        (PointInTime::Newest, _) => Ok(RequestedPoint::Newest.into()),
-        (_, None) => Err(QueryError::TimeInSnapshot),
         (PointInTime::BeforeDeletion, Some(repository)) => {
             before_deletion(repository, source, &query.objects)
         }
-        (PointInTime::Time(time), Some(_)) => Ok(RequestedPoint::Time(time).into()),
+        (point, _) => Ok(point.into()),
     }
 }
 
@@ -55,6 +52,7 @@ pub(super) fn read(
         incarnation: past.incarnation.as_ref().map(ToString::to_string),
         unrecorded: past.unrecorded.map(|reason| reason.to_string()),
         outdated,
+        warnings: past.caveats.iter().map(ToString::to_string).collect(),
     });
     // Delay the first line: `kubectl lifeboat` shows a node's error if the node sent nothing.
     let mut emit = |line| {

@@ -14,7 +14,9 @@ use kubernetes_objects::object_selection::{
 use kubernetes_objects::{ResourceType, built_in_resources, stored};
 use repository::change_log::{ChangeLog, ChangeLogSyncOutcome, SYNC_TIMEOUT};
 use repository::directory::Repository;
-use state_view::{AccidentalDeletionVerdict, ChangeHistory, KeyScope, RequestedPoint, StateView};
+use repository::timeline::PointInTime;
+use restore::ResolvedRecoveryPoint;
+use state_view::{AccidentalDeletionVerdict, ChangeHistory, KeyScope, StateView};
 use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -29,9 +31,9 @@ pub struct LocalHistory {
     encryption_config: Option<PathBuf>,
     warn: WarningHandler,
     /// The roots at the last requested point in time. Finding them can take a pass over all keys.
-    roots: RefCell<Option<(RequestedPoint, Vec<String>)>>,
+    roots: RefCell<Option<(PointInTime, Vec<String>)>>,
     /// The result of [`Self::catch_up`].
-    outdated: OnceCell<Option<String>>,
+    flush: OnceCell<LogFlush>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -44,7 +46,8 @@ pub struct LocalHistoryOptions {
 
 enum HistorySource {
     Node(Repository),
-    Snapshot(PathBuf, OnceCell<Rc<StateView>>),
+    /// One state, which answers every query.
+    Resolved(Box<ResolvedRecoveryPoint>, OnceCell<Rc<StateView>>),
 }
 
 impl LocalHistory {
@@ -62,7 +65,21 @@ impl LocalHistory {
         options: LocalHistoryOptions,
         warn: WarningHandler,
     ) -> Self {
-        let data = HistorySource::Snapshot(path, OnceCell::new());
+        let resolved = ResolvedRecoveryPoint {
+            backup: path,
+            ..ResolvedRecoveryPoint::default()
+        };
+        Self::from_resolved(resolved, options, warn)
+    }
+
+    /// Reads the data that a restore of `resolved` would produce. That state is its only point in
+    /// time, [`PointInTime::Newest`].
+    pub fn from_resolved(
+        resolved: ResolvedRecoveryPoint,
+        options: LocalHistoryOptions,
+        warn: WarningHandler,
+    ) -> Self {
+        let data = HistorySource::Resolved(Box::new(resolved), OnceCell::new());
         Self::new(data, options, warn)
     }
 
@@ -73,29 +90,32 @@ impl LocalHistory {
             encryption_config: options.encryption_config,
             warn,
             roots: RefCell::default(),
-            outdated: OnceCell::new(),
+            flush: OnceCell::new(),
         }
     }
 
     /// Brings the change log up to date, unless it already reaches `until`, and returns the warning
     /// if that fails. Every query calls this, but only the first call has an effect.
     pub fn catch_up(&self, until: Option<Timestamp>) -> Option<String> {
-        let once = || catch_up(self.repository()?, until, &self.warn);
-        self.outdated.get_or_init(once).clone()
+        let repository = self.repository()?;
+        self.flush
+            .get_or_init(|| catch_up(repository, until, &self.warn))
+            .warning
+            .clone()
     }
 
     /// Returns the backup directory, or `None` for a single snapshot.
     pub fn repository(&self) -> Option<&Repository> {
         match &self.data {
             HistorySource::Node(repository) => Some(repository),
-            HistorySource::Snapshot(..) => None,
+            HistorySource::Resolved(..) => None,
         }
     }
 
     pub(super) fn decoder(&self) -> Result<ObjectDecoder> {
         let archives = match &self.data {
             HistorySource::Node(repository) => ArchiveQueue::from_repository(repository)?,
-            HistorySource::Snapshot(path, _) => ArchiveQueue::from_backup(path),
+            HistorySource::Resolved(resolved, _) => ArchiveQueue::from_backup(&resolved.backup),
         };
         ObjectDecoder::new(
             self.encryption_config.as_deref(),
@@ -104,27 +124,32 @@ impl LocalHistory {
         )
     }
 
-    pub(super) fn state_at(
-        &self,
-        when: RequestedPoint,
-        scope: KeyScope<'_>,
-    ) -> Result<Rc<StateView>> {
-        let (path, opened) = match &self.data {
+    pub(crate) fn state_at(&self, when: PointInTime, scope: KeyScope<'_>) -> Result<Rc<StateView>> {
+        let (resolved, opened) = match &self.data {
             HistorySource::Node(repository) => {
-                return Ok(Rc::new(StateView::open(repository, when, scope)?));
+                let complete_at = self.flush.get().and_then(|flush| flush.complete_at);
+                let view = StateView::open_flushed(repository, when, scope, complete_at)?;
+                return Ok(Rc::new(view));
             }
-            HistorySource::Snapshot(path, opened) => (path, opened),
+            HistorySource::Resolved(..) if when != PointInTime::Newest => {
+                return Err(QueryError::TimeInSnapshot);
+            }
+            // Which changes are missing depends on the scope.
+            HistorySource::Resolved(resolved, _) if resolved.point.is_some() => {
+                return Ok(Rc::new(StateView::at(resolved, scope)?));
+            }
+            HistorySource::Resolved(resolved, opened) => (resolved, opened),
         };
         // Cache the snapshot, because opening a compressed one decompresses it.
         if let Some(past) = opened.get() {
             return Ok(Rc::clone(past));
         }
-        let past = Rc::new(StateView::from_snapshot(path)?);
+        let past = Rc::new(StateView::at(resolved, scope)?);
         Ok(Rc::clone(opened.get_or_init(|| past)))
     }
 
     /// Returns the API server's key prefixes at `when`.
-    fn roots(&self, when: RequestedPoint) -> Result<Vec<String>> {
+    fn roots(&self, when: PointInTime) -> Result<Vec<String>> {
         if let Some(root) = self.root.clone() {
             return Ok(vec![root]);
         }
@@ -162,12 +187,12 @@ impl LocalHistory {
         if self.root.is_none() {
             return Ok(());
         }
-        let past = self.state_at(RequestedPoint::Newest, KeyScope::Prefixes(&[Vec::new()]))?;
+        let past = self.state_at(PointInTime::Newest, KeyScope::Prefixes(&[Vec::new()]))?;
         check_other_roots(self.root.as_deref(), &past, &selection.roots, false)
     }
 
     /// Resolves a resource name, built-in or custom.
-    pub(super) fn resource(&self, name: &str, when: RequestedPoint) -> Result<ResourceType> {
+    pub(super) fn resource(&self, name: &str, when: PointInTime) -> Result<ResourceType> {
         if let Some(resource) = built_in_resources().find(|resource| resource.is_named(name)) {
             return Ok(resource);
         }
@@ -203,7 +228,7 @@ impl LocalHistory {
     fn find_custom_resource(
         &self,
         name: &str,
-        when: RequestedPoint,
+        when: PointInTime,
         prefixes: &[Vec<u8>],
     ) -> Result<Option<ResourceType>> {
         let past = self.state_at(when, KeyScope::Prefixes(prefixes))?;
@@ -221,7 +246,7 @@ impl LocalHistory {
     pub(super) fn selection(
         &self,
         objects: &ObjectSelector,
-        when: RequestedPoint,
+        when: PointInTime,
     ) -> Result<ObjectSelection> {
         let part = |args: kubernetes_objects::object_selection::ResourceArg| {
             let resource = match args.kind.as_str() {
@@ -248,30 +273,52 @@ fn custom_resource_named(name: &str, crd: &[u8], revision: i64) -> Option<Resour
     ResourceType::from_crd(&crd.object).filter(|resource| resource.is_named(name))
 }
 
+/// The result of asking the backup server for the newest changes.
+#[derive(Default)]
+pub(crate) struct LogFlush {
+    /// A time up to which the server has confirmed that the log is complete.
+    complete_at: Option<Timestamp>,
+    warning: Option<String>,
+}
+
 /// Asks the backup server to record the newest changes, unless the log already reaches `until`
 /// (`None` means now). If it cannot do that, reports a warning and returns it.
 pub(crate) fn catch_up(
     repository: &Repository,
     until: Option<Timestamp>,
     warn: &WarningHandler,
-) -> Option<String> {
+) -> LogFlush {
+    let failed = |warning: String| {
+        warn(QueryWarning::Outdated(warning.clone()));
+        LogFlush {
+            complete_at: None,
+            warning: Some(warning),
+        }
+    };
     if let Some(backup) = repository.download_with_changes() {
         let warning = format!(
             "warning: the changes that were downloaded with {} are not included. To read them, \
              pass that path to --from",
             backup.display()
         );
-        warn(QueryWarning::Outdated(warning.clone()));
-        return Some(warning);
+        return failed(warning);
     }
     let log = ChangeLog::for_repository(repository);
     let coverage = || log.coverage().ok().flatten();
-    let is_covered = |until| coverage().is_some_and(|coverage| until <= coverage.until);
+    let is_covered = |until| coverage().is_some_and(|coverage| until < coverage.until);
     if until.is_some_and(is_covered) {
-        return None;
+        return LogFlush::default();
     }
-    let ChangeLogSyncOutcome::Unknown(problem) = log.request_sync(repository, SYNC_TIMEOUT) else {
-        return None;
+    let complete_at = Some(Timestamp::now());
+    let problem = match log.request_sync(repository, SYNC_TIMEOUT) {
+        ChangeLogSyncOutcome::Known => {
+            return LogFlush {
+                complete_at,
+                warning: None,
+            };
+        }
+        ChangeLogSyncOutcome::NoServer => return LogFlush::default(),
+        ChangeLogSyncOutcome::Unknown(problem) => problem,
     };
     let since = coverage().map_or_else(String::new, |coverage| {
         format!(" since {}", text::display::format_local(coverage.until))
@@ -280,6 +327,5 @@ pub(crate) fn catch_up(
         "warning: changes{since} may be missing because the change log could not be brought up \
          to date: {problem}"
     );
-    warn(QueryWarning::Outdated(warning.clone()));
-    Some(warning)
+    failed(warning)
 }

@@ -6,7 +6,8 @@ use crate::query::ObjectSelector;
 use kubernetes_objects::object_selection::{ALL, VOLUMES, parse_resource_args};
 use kubernetes_objects::stored;
 use repository::directory::Repository;
-use state_view::{AccidentalDeletionVerdict, ChangeHistory, RequestedPoint};
+use repository::timeline::PointInTime;
+use state_view::{AccidentalDeletionVerdict, ChangeHistory};
 
 /// Controllers delete these routinely, so their deletions are ignored when `all` is selected.
 pub(super) const ROUTINELY_DELETED: &[&str] = &[
@@ -22,14 +23,14 @@ pub(super) const ROUTINELY_DELETED: &[&str] = &[
 ];
 
 pub(super) struct ResolvedTime {
-    pub(super) point: RequestedPoint,
+    pub(super) point: PointInTime,
     /// Whether several objects were deleted individually. Each may have changed between the first
     /// deletion and its own.
     pub(super) is_individual: bool,
 }
 
-impl From<RequestedPoint> for ResolvedTime {
-    fn from(point: RequestedPoint) -> Self {
+impl From<PointInTime> for ResolvedTime {
+    fn from(point: PointInTime) -> Self {
         ResolvedTime {
             point,
             is_individual: false,
@@ -66,7 +67,7 @@ pub(super) fn before_deletion(
             resources,
             ..objects.clone()
         };
-        source.selection(&objects, RequestedPoint::Newest)
+        source.selection(&objects, PointInTime::Newest)
     };
     // A namespace that has been recreated must not hide a later deletion inside it.
     let mut named_deletion = None;
@@ -124,11 +125,11 @@ pub(super) fn before_deletion(
     let newer = match (last, named_deletion.map(|arg| arg.ended)) {
         // Deletions up to the end of the namespace's deletion count as part of it.
         (
-            Some(RequestedPoint::Logged {
+            Some(PointInTime::Logged {
                 incarnation,
                 revision,
             }),
-            Some(RequestedPoint::Logged {
+            Some(PointInTime::Logged {
                 incarnation: namespace_incarnation,
                 revision: end_revision,
             }),

@@ -10,8 +10,9 @@ use jiff::Timestamp;
 use kubernetes_objects::object_selection::ObjectSelection;
 use kubernetes_objects::stored::DecodedObject;
 use kubernetes_objects::{LabelSelector, ObjectIdentity, diff_fields, last_writer};
+use repository::timeline::PointInTime;
 use serde_json::Value;
-use state_view::{ChangeHistory, KeyChange, RequestedPoint};
+use state_view::{ChangeHistory, KeyChange};
 use std::ops::ControlFlow;
 
 /// The object after a change, or why it is unreadable.
@@ -41,7 +42,7 @@ impl<'s> VersionReader<'s> {
             .time_range_with_gaps()
             .ok_or(QueryError::EmptyChangeLog)?;
         Ok(VersionReader {
-            selection: source.selection(objects, RequestedPoint::Newest)?,
+            selection: source.selection(objects, PointInTime::Newest)?,
             selector: objects.selector.clone(),
             decoder: source.decoder()?,
             changes,

@@ -13,9 +13,10 @@ use kubernetes_objects::{ObjectIdentity, parse_type_meta};
 use platform::rancher::bootstrap_key;
 use policy::metadata::V2_DATA_NOTE;
 use repository::directory::{Repository, RepositoryEntry};
+use repository::timeline::PointInTime;
 use restore::RestoreSource;
 use serde_json::Value;
-use state_view::{ChangeHistory, KeyScope, PastKeyValue, RequestedPoint, StateView};
+use state_view::{ChangeHistory, KeyScope, PastKeyValue, StateView};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use upgrade_check::{
@@ -109,9 +110,9 @@ pub fn check_upgrade(
         namespace: None,
         selector: None,
     };
-    let selection = history.selection(&everything, RequestedPoint::Newest)?;
+    let selection = history.selection(&everything, PointInTime::Newest)?;
     let prefixes = selection.prefixes();
-    let past = history.state_at(RequestedPoint::Newest, KeyScope::Prefixes(&prefixes))?;
+    let past = history.state_at(PointInTime::Newest, KeyScope::Prefixes(&prefixes))?;
     let decoder = history.decoder()?;
     let scanner = ObjectScanner {
         selection: &selection,

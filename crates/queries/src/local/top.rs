@@ -11,7 +11,8 @@ use kubernetes_objects::object_selection::{
     DEFAULT_KEY_ROOTS, ObjectSelection, ResourceSelector, infer_root,
 };
 use kubernetes_objects::{last_writer, parse_object_key};
-use state_view::{ChangeHistory, KeyScope, RequestedPoint, StateView};
+use repository::timeline::PointInTime;
+use state_view::{ChangeHistory, KeyScope, StateView};
 use std::ops::ControlFlow;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
@@ -55,7 +56,7 @@ pub(super) fn read(source: &LocalHistory) -> Result<StorageUsageReport> {
     let everything = selection.map_or_else(|| vec![Vec::new()], ObjectSelection::prefixes);
     let past = StateView::open(
         repository,
-        RequestedPoint::Newest,
+        PointInTime::Newest,
         KeyScope::Prefixes(&everything),
     )?;
     past.for_each_key(&everything, &|_| true, &mut |entry| {

@@ -294,6 +294,7 @@ mod tests {
             incarnation: None,
             unrecorded: None,
             outdated: None,
+            warnings: Vec::new(),
         };
         let object = ResultLine::Object {
             revision: 5,

@@ -1,6 +1,7 @@
 //! Builds the command line for each query. Older backup servers must accept these arguments.
 
-use crate::query::{BEFORE_DELETION, DiffQuery, GetQuery, LogQuery, ObjectSelector, PointInTime};
+use crate::query::{BEFORE_DELETION, DiffQuery, GetQuery, LogQuery, ObjectSelector};
+use repository::timeline::PointInTime;
 use upgrade_check::KubernetesVersion;
 
 pub fn get(query: &GetQuery) -> Vec<String> {
@@ -9,7 +10,9 @@ pub fn get(query: &GetQuery) -> Vec<String> {
         PointInTime::Newest => None,
         PointInTime::Time(time) => Some(format!("--at={time}")),
         PointInTime::BeforeDeletion => Some(format!("--at={BEFORE_DELETION}")),
-        PointInTime::Revision(revision) => Some(format!("--at-revision={revision}")),
+        PointInTime::Revision(revision) | PointInTime::Logged { revision, .. } => {
+            Some(format!("--at-revision={revision}"))
+        }
     });
     with_objects(command, &query.objects)
 }

@@ -1,25 +1,23 @@
 //! Gathers the state of the node, its peers and its backups without changing anything.
 
-use crate::console::{Console, ConsoleMessage};
+use crate::console::Console;
 use crate::diagnosis::{
     BestLocalBackup, DataDirState, DiagnosisInputs, LocalMemberState, ProbedPeer,
     UnfinishedOperation,
 };
-use crate::error::{Result, problem};
+use crate::error::Result;
 use crate::inspect::cluster_identity;
 use crate::local_node::LocalNode;
 use crate::peer_probe::{
     PeerAddresses, PeerEndpoint, PeerUrlsByName, client_endpoints, discover_client_urls,
     peer_urls_by_name, peers_from_urls, probe_peer,
 };
+use crate::restore_request::RestoreFrom;
 use etcd_client::{MemberClient, MemberError};
 use etcd_file::membership::StoredMember;
 use restore::new_cluster::initial_cluster::InitialCluster;
-use restore::{
-    INCARNATION_PROMPT, LATEST, RestoreError, StoppedMemberState, find_latest_backup, is_locked,
-    resolve_snapshot,
-};
-use std::path::{Path, PathBuf};
+use restore::{ResolvedRecoveryPoint, Resolver};
+use restore::{RestoreError, StoppedMemberState, find_latest_backup, is_locked};
 use tokio::task::JoinSet;
 
 /// The facts for a diagnosis, and the sources that they came from.
@@ -295,32 +293,18 @@ pub(crate) fn best_backup(node: &LocalNode) -> Option<(BestLocalBackup, PeerUrls
     Some((facts, peer_urls_by_name(record)))
 }
 
-/// Resolves the backup that the user specified. For `latest`, explains the choice or prompts.
+/// Resolves the requested backup among those of this node's cluster.
 pub(crate) fn resolve_backup(
     node: &LocalNode,
-    text: &str,
+    from: &RestoreFrom,
     console: &dyn Console,
-) -> Result<PathBuf> {
-    let root = &node.backup_path;
-    if text != LATEST {
-        return Ok(resolve_snapshot(text, root)?.path);
-    }
-    let is_same_cluster = |backup: &Path| cluster_identity::may_belong_to_cluster(node, backup);
-    let latest = find_latest_backup(root, is_same_cluster, |backup| {
-        cluster_identity::read_cluster_uid(node, backup)
-    })?;
-    let latest = latest.ok_or_else(|| {
-        let root = root.display();
-        problem!(
-            "no verified backup of this cluster found in {root}; run `etcd-lifeboat list` to \
-         see the available backups"
-        )
-    })?;
-    if latest.others.is_empty() {
-        console.show(ConsoleMessage::Reason(&latest.reason));
-        return Ok(root.join(latest.entry.name));
-    }
-    Ok(root.join(console.choose(INCARNATION_PROMPT, &latest.options())?))
+) -> Result<ResolvedRecoveryPoint> {
+    let resolver = Resolver {
+        is_same_cluster: &|backup| cluster_identity::may_belong_to_cluster(node, backup),
+        cluster_uid: &|backup| cluster_identity::read_cluster_uid(node, backup),
+        ..Resolver::new(&node.backup_path)
+    };
+    from.resolve_on(console, resolver)
 }
 
 /// Probes all peers concurrently, because each may take until its timeout.

@@ -92,9 +92,9 @@ pub fn restore(stores: &[String]) -> Vec<ManualStep> {
 
 /// Explains how to retrieve objects from an etcd-lifeboat backup on kOps.
 #[must_use]
-pub fn scratch_restore_step(path: &str) -> ManualStep {
+pub fn scratch_restore_step(backup: &ShellCommand) -> ManualStep {
     let restore = ShellCommand::new("etcd-lifeboat restore")
-        .arg(path)
+        .append(backup.clone())
         .flag("--data-dir /root/etcd-scratch");
     ManualStep {
         text: "etcd-manager cannot restore etcd-lifeboat backups. To retrieve individual objects \

@@ -3,7 +3,6 @@
 
 use super::{ManualStep, cluster_restore};
 use platform::Platform;
-use restore::RecoveryTarget;
 use text::shell::ShellCommand;
 
 /// The configuration that the restore writes for kubeadm.
@@ -110,12 +109,9 @@ pub(crate) fn next_steps(restored: &RestoredControlPlane<'_>) -> Vec<ManualStep>
 pub(crate) fn platform_steps(
     platform: &str,
     backup: &str,
-    target: Option<RecoveryTarget>,
+    arguments: &ShellCommand,
 ) -> Vec<ManualStep> {
-    let target = || target.map_or_else(ShellCommand::fragment, RecoveryTarget::flag);
-    let again = ShellCommand::new(cluster_restore::COMMAND)
-        .arg(backup)
-        .append(target());
+    let again = ShellCommand::new(cluster_restore::COMMAND).append(arguments.clone());
     if ![Platform::K3s.name(), Platform::Rke2.name()].contains(&platform) {
         let text = if platform == Platform::OpenShift.name() {
             "OpenShift can restore a backup only on a control-plane host of the same cluster and \
@@ -139,9 +135,8 @@ pub(crate) fn platform_steps(
         .option("--cluster-reset-restore-path", BUMPED_SNAPSHOT);
     // Surviving agents would otherwise keep their stale caches.
     let bump = ShellCommand::new("etcd-lifeboat restore")
-        .arg(backup)
-        .append(target())
-        .flag("--bump-revision auto")
+        .append(arguments.clone())
+        .flag("--replaces-cluster --bump-revision auto")
         .option("--to-snapshot", BUMPED_SNAPSHOT);
     let unit = if platform == Platform::K3s.name() {
         "k3s"

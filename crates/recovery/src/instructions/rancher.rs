@@ -15,8 +15,8 @@ use text::shell::ShellCommand;
 /// The data that the restored cluster starts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RancherRestoreSource<'a> {
-    /// The path or name of a backup.
-    Backup(&'a str),
+    /// The arguments of `restore` that select a backup and a recovery point.
+    Backup(&'a ShellCommand),
     /// The server's own data directory.
     Disk,
 }
@@ -43,8 +43,8 @@ pub fn restore(
             ),
             commands: vec![
                 ShellCommand::new("raised=$(etcd-lifeboat restore")
-                    .arg(backup)
-                    .flag("--bump-revision auto --to-snapshot /root")
+                    .append(backup.clone())
+                    .flag("--replaces-cluster --bump-revision auto --to-snapshot /root")
                     .pipe(ShellCommand::new("head -n 1)"))
                     .into(),
             ],
@@ -202,7 +202,7 @@ mod tests {
         let mut server = RancherServerConfig::with_defaults(Platform::Rke2, address).unwrap();
         let steps = restore(
             &server,
-            RancherRestoreSource::Backup("/backups/a"),
+            RancherRestoreSource::Backup(&ShellCommand::fragment().arg("/backups/a")),
             "node1",
             "node2, node3",
         );
@@ -211,7 +211,7 @@ mod tests {
             [
                 "systemctl stop rke2-server",
                 "rke2-killall.sh",
-                "raised=$(etcd-lifeboat restore /backups/a --bump-revision auto --to-snapshot /root | head -n 1)",
+                "raised=$(etcd-lifeboat restore /backups/a --replaces-cluster --bump-revision auto --to-snapshot /root | head -n 1)",
                 "rke2 server --cluster-reset --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false",
                 "systemctl start rke2-server",
                 "mkdir -p /etc/rancher/rke2/config.yaml.d",
@@ -233,7 +233,12 @@ mod tests {
     #[test]
     fn single_server_has_no_rejoin_step() {
         let server = RancherServerConfig::with_defaults(Platform::K3s, None).unwrap();
-        let steps = restore(&server, RancherRestoreSource::Backup("latest"), "node1", "");
+        let steps = restore(
+            &server,
+            RancherRestoreSource::Backup(&ShellCommand::fragment().arg("latest")),
+            "node1",
+            "",
+        );
         assert_eq!(commands(&steps).last().unwrap(), &"systemctl start k3s");
     }
 

@@ -232,7 +232,8 @@ fn platform_tool_scenarios(
                     steps,
                 });
             }
-            let source = rancher::RancherRestoreSource::Backup(BACKUP_PLACEHOLDER);
+            let backup = ShellCommand::fragment().arg(BACKUP_PLACEHOLDER);
+            let source = rancher::RancherRestoreSource::Backup(&backup);
             rancher::restore(server, source, names.first, &others)
         }
         (None, Platform::OpenShift) => {

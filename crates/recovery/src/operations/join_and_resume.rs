@@ -421,6 +421,7 @@ pub(super) fn log_operation(
     let event = LogbookEvent::Restore(RestoreEvent {
         operation: operation.into(),
         undone,
+        replaces: !undone && journal.revision.is_some(),
         from: journal.backup.as_deref().map(truncate_problem),
         revision: journal.revision,
         data_dir: None,

@@ -1,6 +1,6 @@
 //! Plans the new member that a restore builds.
 
-use crate::error::{Result, problem};
+use crate::error::Result;
 use crate::inspect::etcd_binary;
 use crate::journal::Journal;
 use crate::local_node::LocalNode;
@@ -10,7 +10,7 @@ use restore::new_cluster::revision_bump::{ObservedRevision, RevisionBump};
 use restore::new_cluster::token::RestoreId;
 use restore::{
     ClusterIdSeed, ObservedRevisionSources, PointInTimeRevision, RestorePlan, RestoreSettings,
-    StoppedMemberState, plan_restore, random_restore_id, resolve_snapshot,
+    StoppedMemberState, plan_restore, random_restore_id, related_repositories,
 };
 use std::path::Path;
 
@@ -38,10 +38,7 @@ pub(super) fn plan_new_member(
     is_raw: bool,
 ) -> Result<RestorePlan> {
     let dirs = node.dirs(&journal.work_dir_name());
-    let source = source
-        .to_str()
-        .ok_or_else(|| problem!("the source path is not valid UTF-8"))?;
-    let chosen = resolve_snapshot(source, &node.backup_path)?;
+
     let urls = node.peer_urls();
     let name = node.name();
     let alone: Vec<_> = urls.iter().map(|url| format!("{name}={url}")).collect();
@@ -62,7 +59,7 @@ pub(super) fn plan_new_member(
     // stopped.
     let is_readable = StoppedMemberState::read(&old_dir, old_wal.as_deref()).is_ok();
     let settings = RestoreSettings {
-        source: chosen.path,
+        source: source.into(),
         // The old member's data is never rolled forward.
         point: journal
             .later
@@ -92,7 +89,7 @@ pub(super) fn plan_new_member(
         allow_corrupt_alarm: journal.allow_corrupt_alarm,
         replaces_parent: true,
         revision_sources: ObservedRevisionSources {
-            repositories: chosen.repositories,
+            repositories: related_repositories(source, &node.backup_path),
             data_dir: is_readable.then_some(old_dir),
             wal_dir: old_wal.filter(|_| is_readable),
             known: earlier_restores(node),

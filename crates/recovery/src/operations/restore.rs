@@ -5,8 +5,8 @@ use crate::console::{Console, ConsoleMessage};
 use crate::diagnosis::PeerState;
 use crate::error::{Result, bail, error_context, problem};
 use crate::inspect::node_and_peers::{NodeSurvey, resolve_backup, survey, survey_with};
-use crate::inspect::{cluster_identity, recovery_options};
-use crate::journal::{Journal, MultiMemberRestoreSettings, RecoveryOperation, RollForwardTarget};
+use crate::inspect::recovery_options;
+use crate::journal::{Journal, RecoveryOperation, RollForwardTarget};
 use crate::local_node::LocalNode;
 use crate::operations::join_and_resume::{new_journal, run_operation};
 use crate::operations::new_member_plan::plan_new_member;
@@ -15,14 +15,15 @@ use crate::preflight::checks::{
     check_peers, check_space_for_member,
 };
 use crate::preflight::data_loss;
+use crate::restore_request::{ClusterRestoreOptions, RestoreFrom};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use restore::recovery_options::ranking::{
     RecoveryOption, RecoveryOptionSource, RecoveryOptionVerdict, best_recovery_option,
 };
+use restore::{BackupSource, Caveat};
 use restore::{
-    LATEST, RecoveryOptions, RecoveryTarget, ResolvedRecoveryPoint, RestorePlan, RestoreRefusal,
-    point_in_time_caveats, resolve_recovery_point, resolve_snapshot,
+    RecoveryOptions, ResolvedRecoveryPoint, RestorePlan, RestoreRefusal, point_in_time_caveats,
 };
 use std::path::Path;
 use text::escape::{one_line, size};
@@ -32,30 +33,6 @@ const NOTHING_TO_RESTORE: &str = "cannot restore: no usable backup or etcd data 
                          changes were made. Copy a backup to this node, or run `etcd-lifeboat \
                          cluster-restore` on the other nodes to find one with usable data";
 
-pub enum RestoreFrom {
-    Backup {
-        /// The name of a backup, `latest`, or a path.
-        backup: String,
-        /// A later point in time. `latest` is then the newest backup before it.
-        target: Option<RecoveryTarget>,
-    },
-    /// The member on this node's own disk.
-    LocalDisk,
-    /// The best recovery option.
-    Newest,
-}
-
-pub struct ClusterRestoreOptions {
-    pub from: RestoreFrom,
-    /// Members that the user has confirmed are fenced or destroyed.
-    pub without: Vec<String>,
-    pub together: Option<MultiMemberRestoreSettings>,
-    pub skip_hash_check: bool,
-    pub allow_corrupt_alarm: bool,
-    /// Dry run: only show the plan.
-    pub dry_run: bool,
-}
-
 struct RestorePlanner<'p> {
     node: LocalNode,
     journal: Journal,
@@ -64,7 +41,7 @@ struct RestorePlanner<'p> {
 }
 
 enum BackupChoice {
-    Named(Option<Box<ResolvedRecoveryPoint>>),
+    Named(Box<ResolvedRecoveryPoint>),
     /// Holds the table rows and the time of the validated recovery option.
     Newest(Vec<[String; 2]>, Option<Timestamp>),
 }
@@ -90,22 +67,18 @@ pub async fn restore(
         console,
     };
     match options.from {
-        RestoreFrom::Backup { backup, target } => planner.restore_named(&backup, target).await,
+        RestoreFrom::Backup(..) => planner.restore_named(&options.from).await,
         RestoreFrom::LocalDisk => planner.restore_this_disk().await,
         RestoreFrom::Newest => planner.restore_newest().await,
     }
 }
 
 impl RestorePlanner<'_> {
-    async fn restore_named(mut self, backup: &str, target: Option<RecoveryTarget>) -> Result<()> {
-        let resolved = target.map(|target| resolve_point_in_time(&self.node, backup, target));
-        let resolved = resolved.transpose()?;
-        let backup = match &resolved {
-            None => resolve_backup(&self.node, backup, self.console)?,
-            Some(resolved) => resolved.backup.clone(),
-        };
-        self.journal.later = resolved.as_ref().and_then(RollForwardTarget::from_resolved);
-        self.restore_from_backup(&backup, BackupChoice::Named(resolved.map(Box::new)))
+    async fn restore_named(mut self, from: &RestoreFrom) -> Result<()> {
+        let resolved = resolve_backup(&self.node, from, self.console)?;
+        self.journal.later = RollForwardTarget::from_resolved(&resolved);
+        let backup = resolved.backup.clone();
+        self.restore_from_backup(&backup, BackupChoice::Named(Box::new(resolved)))
             .await
     }
 
@@ -113,8 +86,9 @@ impl RestorePlanner<'_> {
         let survey = survey(&self.node).await;
         check_peers(&survey, &self.journal)?;
         let latest = survey.facts.backup.as_ref();
-        let latest = latest.map(|_| resolve_backup(&self.node, LATEST, self.console));
-        let latest = latest.transpose()?;
+        let from = RestoreFrom::Backup(BackupSource::Latest, None);
+        let latest = latest.map(|_| resolve_backup(&self.node, &from, self.console));
+        let latest = latest.transpose()?.map(|resolved| resolved.backup);
         let options =
             self.find_options(latest.as_ref().and_then(|path| path.file_name()?.to_str()));
         let chosen =
@@ -239,13 +213,12 @@ impl RestorePlanner<'_> {
             BackupChoice::Named(resolved) => {
                 let monitor = console.progress();
                 plan.verify_source(&*monitor)?;
-                let notes = point_in_time_caveats(plan.source(), &*monitor)?.into_iter();
+                let caveats = point_in_time_caveats(plan.source(), &*monitor)?;
                 monitor.finish();
-                let point = resolved
-                    .iter()
-                    .flat_map(|resolved| resolved.rows(&TimeZone::system()));
-                rows.splice(1..1, point.chain(notes.map(|note| ["note".into(), note])));
-                resolved.and_then(|resolved| resolved.at)
+                let mut point = resolved.rows(&TimeZone::system());
+                point.extend(resolved.caveats.iter().chain(&caveats).map(Caveat::row));
+                rows.splice(1..1, point);
+                resolved.at
             }
         };
         console.show(ConsoleMessage::Plan(&rows));
@@ -308,25 +281,6 @@ fn best_disk_option<'o>(
         ),
         None => bail!("cannot restore from this node's disk: {problem}; no changes were made"),
     }
-}
-
-fn resolve_point_in_time(
-    node: &LocalNode,
-    backup: &str,
-    target: RecoveryTarget,
-) -> Result<ResolvedRecoveryPoint> {
-    let root = &node.backup_path;
-    let named = match backup {
-        LATEST => None,
-        backup => Some(resolve_snapshot(backup, root)?.path),
-    };
-    let is_same_cluster = |backup: &Path| cluster_identity::may_belong_to_cluster(node, backup);
-    Ok(resolve_recovery_point(
-        root,
-        named.as_deref(),
-        target,
-        &is_same_cluster,
-    )?)
 }
 
 /// Returns a split-brain warning if the unreachable members could form a quorum.

@@ -14,13 +14,12 @@ use crate::new_machine::machine_files::{KUBELET_KUBECONFIG, MachineFiles};
 use crate::new_machine::{kubelet, old_cluster_probe};
 use crate::operations::join_and_resume::{begin_journal, run_operation};
 use crate::operations::new_member_plan::plan_new_member;
-use crate::operations::restore::{
-    ClusterRestoreOptions, RestoreFrom, backup_rows, external_api_server_warning, warning_row,
-};
+use crate::operations::restore::{backup_rows, external_api_server_warning, warning_row};
 use crate::preflight::checks::{
-    check_quota, check_root, check_space_for_member, without_reassurance,
+    check_root, check_source, check_space_for_member, without_reassurance,
 };
 use crate::preflight::data_loss;
+use crate::restore_request::ClusterRestoreOptions;
 use disk::durable_file;
 use etcd_client::EtcdCredentials;
 use host::local_address::{default_address, is_local_address};
@@ -28,10 +27,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use policy::metadata::is_valid_origin;
 use repository::directory::Repository;
-use restore::{
-    INCARNATION_PROMPT, LATEST, ResolvedRecoveryPoint, RestoreRefusal, RestoreSource,
-    resolve_recovery_point, resolve_snapshot, restorable_ranges,
-};
+use restore::{Caveat, Resolver};
+use restore::{ResolvedRecoveryPoint, RestoreRefusal, RestoreSource, restorable_ranges};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
@@ -172,7 +169,7 @@ impl NewMachine {
         }
         check_space_for_member(&node, plan.needed_bytes)?;
         warnings.extend(machine.warnings);
-        warnings.extend(check_quota(&node, plan.source().data_bytes)?);
+        warnings.extend(check_source(&node, plan.source())?);
         warnings.extend(
             plan.target
                 .iter()
@@ -181,16 +178,18 @@ impl NewMachine {
         warnings.extend(installation.kept().iter().map(|path| {
             format!("{path} already exists, and is used instead of the backup's version")
         }));
-        warnings.extend(newer_data_warning(plan.source(), &backup));
+        // The resolver looks only in --backup-dir, but the backup may be on a mounted disk.
+        if backup.parent() != Some(&self.backup_path) {
+            warnings.extend(newer_data_warning(plan.source(), &backup));
+        }
         let monitor = console.progress();
         plan.verify_source(&*monitor)?;
-        warnings.extend(restore::point_in_time_caveats(plan.source(), &*monitor)?);
+        let caveats = restore::point_in_time_caveats(plan.source(), &*monitor)?;
         monitor.finish();
 
         let mut rows = backup_rows(&node, &plan, &journal);
-        if point.point.is_some() {
-            rows.extend(point.rows(&TimeZone::system()));
-        }
+        rows.extend(point.rows(&TimeZone::system()));
+        rows.extend(point.caveats.iter().chain(&caveats).map(Caveat::row));
         rows.extend(machine_rows(&machine.record, &lost));
         rows.extend(software);
         rows.extend(warnings.iter().map(|text| warning_row(text)));
@@ -211,27 +210,15 @@ impl NewMachine {
         options: &ClusterRestoreOptions,
         console: &dyn Console,
     ) -> Result<ResolvedRecoveryPoint> {
-        let (RestoreFrom::Backup { backup, target }, None) = (&options.from, &options.together)
-        else {
+        if options.together.is_some() {
             bail!(
                 "a new machine starts as a single member from a backup. Specify a backup name, \
                    `latest`, a path or a URL, without --members"
             );
-        };
-        let root = &self.backup_path;
-        let selected = resolve_snapshot(backup, root)?;
-        if let Some(target) = *target {
-            let named = (backup != LATEST).then_some(selected.path.as_path());
-            return Ok(resolve_recovery_point(root, named, target, &|_| true)?);
         }
-        let backup = match selected.latest.filter(|latest| !latest.others.is_empty()) {
-            Some(latest) => root.join(console.choose(INCARNATION_PROMPT, &latest.options())?),
-            None => selected.path,
-        };
-        Ok(ResolvedRecoveryPoint {
-            backup,
-            ..ResolvedRecoveryPoint::default()
-        })
+        options
+            .from
+            .resolve_on(console, Resolver::new(&self.backup_path))
     }
 
     fn identity(&self) -> Result<(String, IpAddr)> {

@@ -87,6 +87,11 @@ impl ChangeLogError {
         }
     }
 
+    /// Returns whether etcd requires authentication, which stops backups too.
+    pub fn needs_user(&self) -> bool {
+        matches!(self, ChangeLogError::Watch(WatchError::Member(error)) if error.needs_user())
+    }
+
     /// Returns whether the watch is still open but the member has no quorum or responds too slowly,
     /// for example during defragmentation.
     pub fn is_stalled_member(&self) -> bool {

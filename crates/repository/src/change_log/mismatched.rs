@@ -67,6 +67,12 @@ impl ChangeLogWriter {
         }
         let dir = self.log.dir();
         durable_file::sync_dir(dir).map_err(ChangeLogError::io("sync", dir))?;
+        let mismatched: Vec<_> = comparison
+            .mismatched
+            .iter()
+            .map(|(name, _)| *name)
+            .collect();
+        self.log.withdraw(&mismatched, self.now)?;
         let mut unreadable = comparison.unreadable.into_iter();
         unreadable.try_for_each(|(name, problem)| self.quarantine(&name, problem))
     }

@@ -4,6 +4,7 @@ pub mod append;
 mod backup_comparison;
 mod backup_continuity;
 mod backup_ingest;
+pub mod confirmed;
 mod disk_budget;
 mod error;
 mod events;
@@ -12,6 +13,7 @@ mod mismatched;
 mod quarantine;
 mod segment_files;
 mod sync_request;
+pub mod withdrawn;
 pub mod writer;
 
 pub use backup_comparison::BackupComparison;

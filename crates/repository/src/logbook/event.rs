@@ -117,6 +117,9 @@ pub struct RestoreEvent {
     pub operation: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undone: bool,
+    /// Whether the restored cluster was meant to replace the one that was backed up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces: bool,
     /// The backup or file that was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,

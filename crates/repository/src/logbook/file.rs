@@ -2,6 +2,7 @@
 //!
 //! Nothing depends on the logbook or fails because of it; a writer gets at most one warning.
 
+use super::event::RestoreEvent;
 use crate::directory::{Repository, RepositoryError, lock_file};
 use crate::logbook::event::{LogbookEvent, Timestamped, encode_line};
 use crate::logbook::format::{
@@ -62,6 +63,16 @@ impl Logbook {
     /// Returns the raw lines, oldest first. A missing file counts as empty.
     pub fn read(&self) -> Result<Vec<u8>, RepositoryError> {
         self.read_tail_bytes(MAX_BYTES)
+    }
+
+    /// Returns the last restore that replaced the cluster, if the logbook is readable and has one.
+    pub fn last_replacement(&self) -> Option<Timestamped<RestoreEvent>> {
+        let days = super::format::daily_summaries(&self.read().ok()?, jiff::civil::Date::MAX);
+        let lines = days.into_values().flat_map(|day| day.events);
+        let mut restores = lines.filter_map(|line| {
+            serde_json::from_value::<Timestamped<RestoreEvent>>(line.into()).ok()
+        });
+        restores.rfind(|restore| restore.what.replaces)
     }
 
     pub fn tail(&self, now: Timestamp) -> Result<LogbookTail, RepositoryError> {

@@ -1,5 +1,6 @@
 //! Defines cluster incarnations, their backups, and points in time within them.
 
+use change_log::IncarnationId;
 use change_log::TimestampedRevision;
 use jiff::Timestamp;
 use policy::metadata::KubernetesClusterIdentity;
@@ -12,6 +13,9 @@ use text::escape::counted;
 pub struct TimelinePoint {
     /// The incarnation, as numbered by the timeline.
     pub incarnation: usize,
+    /// The change log's own incarnation, if the log has this state. It tells apart two histories
+    /// that fork after the newest backup.
+    pub in_log: Option<IncarnationId>,
     /// The last revision whose changes are all included.
     pub revision: i64,
     /// The last time at which the cluster is known to have been in this state.
@@ -27,6 +31,8 @@ pub struct TimelineBackup {
     pub revision: i64,
     /// When its snapshot was taken.
     pub at: Timestamp,
+    /// The second in which the backup began, as its name and the metrics show it.
+    pub named_at: Timestamp,
     pub(super) cluster_id: u64,
     /// The backup's sequence number in the repository.
     pub(super) sequence: u64,

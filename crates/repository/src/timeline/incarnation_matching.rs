@@ -86,6 +86,9 @@ pub(super) enum SegmentMatch {
     /// Compaction removed the records that both had. The backup closest in time wins; the value is
     /// its distance in seconds.
     Possible(Reverse<u64>),
+    /// The records match, but the log was not following that etcd when the backup was taken. A
+    /// restored cluster and its parent match in this way too, and must not be merged.
+    SharedPast(Reverse<u64>),
     Same,
 }
 
@@ -102,7 +105,9 @@ pub(super) fn match_segments(
     let mut best = SegmentMatch::Different;
     for backup in of_cluster.take(MAX_BACKUPS_COMPARED) {
         match compare(log, segments, backup) {
-            Some(link @ (SegmentMatch::Same | SegmentMatch::Different)) => return link,
+            Some(
+                link @ (SegmentMatch::Same | SegmentMatch::SharedPast(_) | SegmentMatch::Different),
+            ) => return link,
             link => best = best.max(link.unwrap_or(SegmentMatch::Different)),
         }
     }
@@ -142,13 +147,18 @@ fn compare(
         }
         None => None,
     };
+    let after = backup.at.duration_since(last.until).as_secs().max(0);
+    let before = first.since.duration_since(backup.at).as_secs().max(0);
+    let distance = Reverse(after.max(before).unsigned_abs());
     let link = match compared {
-        Some(is_same) => to_match(is_same),
-        None if database.is_raft_consistent_with(head.head()) => {
-            let after = backup.at.duration_since(last.until).as_secs().max(0);
-            let before = first.since.duration_since(backup.at).as_secs().max(0);
-            SegmentMatch::Possible(Reverse(after.max(before).unsigned_abs()))
+        Some(true)
+            if backup.at < first.since
+                || backup.at > last.until && backup.revision < last.to.main() =>
+        {
+            SegmentMatch::SharedPast(distance)
         }
+        Some(is_same) => to_match(is_same),
+        None if database.is_raft_consistent_with(head.head()) => SegmentMatch::Possible(distance),
         None => SegmentMatch::Different,
     };
     let is_damaged =

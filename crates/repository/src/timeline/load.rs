@@ -1,5 +1,6 @@
 //! Builds the timeline from the backups and the change log of a repository.
 
+use crate::change_log::confirmed::ConfirmedRevision;
 use crate::change_log::{ChangeLog, ChangeLogError, taken_at};
 use crate::directory::{Repository, RepositoryEntry, RepositoryError};
 use crate::timeline::incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
@@ -22,10 +23,13 @@ pub enum TimelineError {
 /// All cluster incarnations that a node's backups and change log cover.
 pub struct Timeline {
     pub log: ChangeLog,
+    /// When a running server confirmed that the log was complete, before the timeline was loaded.
+    pub complete_at: Option<Timestamp>,
     /// Segments in the order in which they were recorded, each with its incarnation.
     pub(super) segments: Vec<(SegmentName, usize)>,
     /// Sorted by time.
     pub(super) backups: Vec<TimelineBackup>,
+    pub(super) confirmed: Vec<ConfirmedRevision>,
 }
 
 fn verified_backups(repository: &Repository, entries: &[RepositoryEntry]) -> Vec<TimelineBackup> {
@@ -51,6 +55,7 @@ fn verified_backups(repository: &Repository, entries: &[RepositoryEntry]) -> Vec
             started_at: recorded.map(|incarnation| incarnation.since),
             revision: record.snapshot.reached_revision(),
             at: taken_at(record),
+            named_at: Timestamp::from_second(record.started_at.as_second()).ok()?,
             cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap_or_default(),
             sequence: record.sequence,
             is_secondary: entry.is_secondary,
@@ -80,6 +85,8 @@ impl Timeline {
         entries: &[RepositoryEntry],
     ) -> Result<Self, TimelineError> {
         let log = ChangeLog::for_repository(repository);
+        // Read first, so that the segments reach every confirmed revision.
+        let confirmed = log.confirmed_revisions();
         let names: Vec<_> = log.list_segments()?.iter().map(|item| item.name).collect();
         let mut backups = verified_backups(repository, entries);
         let mut groups = IncarnationGroups::new(&backups, &names);
@@ -112,6 +119,8 @@ impl Timeline {
             log,
             segments,
             backups,
+            confirmed,
+            complete_at: None,
         })
     }
 
@@ -138,6 +147,42 @@ impl Timeline {
         let names: Vec<_> = self.segments_in(incarnation).copied().collect();
         let chunks = names.chunk_by(|item, next| item.incarnation == next.incarnation);
         chunks.map(<[_]>::to_vec).collect()
+    }
+
+    /// Returns the chunks that can lead to `point`.
+    pub fn chunks_of(&self, point: &TimelinePoint) -> Vec<Vec<SegmentName>> {
+        let mut chunks = self.incarnation_chunks(point.incarnation);
+        if let Some(in_log) = point.in_log {
+            chunks.retain(|names| names.first().is_some_and(|name| name.incarnation == in_log));
+        }
+        chunks
+    }
+
+    /// Returns the backups that can be combined with the log of `point`, oldest first. If etcd was
+    /// rolled back to a state after its newest backup, the incarnation also has the backups of the
+    /// fork, which reused the revisions.
+    pub fn backups_for(&self, point: &TimelinePoint) -> Vec<&TimelineBackup> {
+        let names = self
+            .chunks_of(point)
+            .pop()
+            .filter(|_| point.in_log.is_some())
+            .unwrap_or_default();
+        let is_last_chunk = names.last() == self.segments.last().map(|(name, _)| name);
+        let is_of_fork = |backup: &TimelineBackup| {
+            names.last().is_some_and(|last| {
+                backup.at > last.until
+                    && if backup.revision > last.to.main() {
+                        !is_last_chunk
+                            && match_segments(&self.log, &names, &[backup])
+                                == SegmentMatch::Different
+                    } else {
+                        !self.log.continues_snapshot(&names, &backup.snapshot)
+                    }
+            })
+        };
+        self.backups_in(point.incarnation)
+            .filter(|backup| !is_of_fork(backup))
+            .collect()
     }
 
     /// Returns all chunks of the change log in order, each with its incarnation.

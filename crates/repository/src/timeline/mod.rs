@@ -9,8 +9,10 @@ mod incarnation;
 mod incarnation_matching;
 mod load;
 pub mod object_timestamps;
+mod point_in_time;
 pub mod time_lookup;
 
 pub use incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
 pub use load::{Timeline, TimelineError};
-pub use time_lookup::UnknownStateReason;
+pub use point_in_time::{BEFORE_DELETION, PointInTime};
+pub use time_lookup::{UnknownStateReason, UnwatchedPeriod};

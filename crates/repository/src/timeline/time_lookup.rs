@@ -3,8 +3,10 @@
 use super::object_timestamps::last_change_until;
 use crate::timeline::incarnation::{TimelineBackup, TimelinePoint};
 use crate::timeline::load::{Timeline, TimelineError};
+use crate::timeline::point_in_time::PointInTime;
 use change_log::{IncarnationId, LogHistory, SegmentName, TimestampedRevision};
 use jiff::{SignedDuration, Timestamp};
+use std::fmt;
 
 /// The resolution of timestamps in the change log.
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
@@ -13,12 +15,46 @@ const SECOND: SignedDuration = SignedDuration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeLookup {
     Found(TimelinePoint),
+    /// The last state that is known to precede the timestamp. Later changes are recorded, but not
+    /// when they were made.
+    Unwatched(TimelinePoint, UnwatchedPeriod),
     /// The last known point in time before the timestamp. Later changes are unrecorded.
     After(TimelinePoint, UnknownStateReason),
     /// The timestamp precedes all backups and the change log.
     Earlier {
         first: Option<Timestamp>,
     },
+}
+
+/// A period in which changes may have been made on either side of a timestamp.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnwatchedPeriod {
+    pub after: TimestampedRevision,
+    /// The next state in the change log. `None` if the recording ends within a second of the
+    /// timestamp.
+    pub until: Option<TimestampedRevision>,
+}
+
+impl fmt::Display for UnwatchedPeriod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let TimestampedRevision { revision, at } = self.after;
+        let Some(until) = self.until else {
+            return write!(
+                f,
+                "the recording ends at {at:.0} with revision {revision}, so changes from the last \
+                 second before the requested time may be missing"
+            );
+        };
+        write!(
+            f,
+            "the backup server was not watching etcd at that time, so changes may be missing. This \
+             is revision {revision} from {at:.0}, and etcd had reached revision {} by {:.0}. To \
+             include changes in between, specify a revision, up to {}",
+            until.revision,
+            until.at,
+            PointInTime::Revision(until.revision).flag()
+        )
+    }
 }
 
 /// The reason that the state at a timestamp is unknown.
@@ -32,7 +68,7 @@ pub enum UnknownStateReason {
     Gap,
 }
 
-/// A state of the cluster, as recorded by a backup or a segment boundary.
+/// A state of the cluster, as recorded by a backup, a segment boundary or a confirmation.
 #[derive(Clone, Copy)]
 struct RecordedState {
     at: Timestamp,
@@ -40,6 +76,8 @@ struct RecordedState {
     incarnation: usize,
     /// The change log's own incarnation. `None` for a backup.
     in_log: Option<IncarnationId>,
+    /// The segment that starts here.
+    starts: Option<SegmentName>,
 }
 
 impl RecordedState {
@@ -49,6 +87,16 @@ impl RecordedState {
             revision: backup.revision,
             incarnation: backup.incarnation,
             in_log: None,
+            starts: None,
+        }
+    }
+
+    fn point(&self, at: Timestamp) -> TimelinePoint {
+        TimelinePoint {
+            incarnation: self.incarnation,
+            in_log: self.in_log,
+            revision: self.revision,
+            at,
         }
     }
 
@@ -67,18 +115,50 @@ impl Timeline {
         time: Timestamp,
         prefixes: &[Vec<u8>],
     ) -> Result<TimeLookup, TimelineError> {
+        // A mismatch can mean that etcd was rolled back unnoticed. Its revisions are recorded again
+        // from a later backup, but that does not show what they held at the time.
+        let withdrawn = self.log.withdrawn_changes();
+        let withdrawn = withdrawn
+            .iter()
+            .find(|range| range.since < time && time < range.found_at);
+        let lookup = match self
+            .look_up_time(withdrawn.map_or(time, |range| range.since), prefixes)?
+        {
+            TimeLookup::Found(point) | TimeLookup::Unwatched(point, _) if withdrawn.is_some() => {
+                TimeLookup::After(point, UnknownStateReason::Gap)
+            }
+            lookup => lookup,
+        };
+        // A backup's name stands for the backup, although it slightly predates the snapshot.
+        let named = self
+            .backups
+            .iter()
+            .find(|backup| (backup.named_at..=backup.at).contains(&time));
+        Ok(match (lookup, named) {
+            (TimeLookup::Found(_), _) | (_, None) => lookup,
+            (_, Some(backup)) => {
+                TimeLookup::Found(RecordedState::from_backup(backup).point(backup.at))
+            }
+        })
+    }
+
+    fn look_up_time(
+        &self,
+        time: Timestamp,
+        prefixes: &[Vec<u8>],
+    ) -> Result<TimeLookup, TimelineError> {
         // If the clock was set back and the time occurred twice, use the later occurrence.
         let mut segments = self.segments.iter().rev();
         let segment = segments.find(|(name, _)| name.since <= time);
         if let Some((name, incarnation)) = segment.filter(|(name, _)| time < name.until) {
-            let point = self.resolve_in_segment(name, *incarnation, time, prefixes)?;
-            return Ok(TimeLookup::Found(point));
+            return self.resolve_in_segment(name, *incarnation, time, prefixes);
         }
         let logged = segment.map(|(name, incarnation)| RecordedState {
             at: name.until,
             revision: name.to.last_complete_revision(),
             incarnation: *incarnation,
             in_log: Some(name.incarnation),
+            starts: None,
         });
         let backup = self.backups.iter().rfind(|backup| backup.at <= time);
         let backup = backup.map(RecordedState::from_backup);
@@ -88,25 +168,71 @@ impl Timeline {
             let first = self.next_after(Timestamp::MIN).map(|next| next.at);
             return Ok(TimeLookup::Earlier { first });
         };
-        let point = |at| TimelinePoint {
-            incarnation: last.incarnation,
+
+        let after = TimestampedRevision {
             revision: last.revision,
-            at,
+            at: last.at,
         };
-        if time.duration_since(last.at) < SECOND {
-            return Ok(TimeLookup::Found(point(last.at)));
-        }
         let reason = match self.next_after(time) {
             None => UnknownStateReason::NotYet,
             Some(next) if !next.shares_history_with(&last) => UnknownStateReason::Reset,
             // Nothing changed in between, or the log has every change. The log of an empty etcd
             // starts before the first revision.
             Some(next) if next.revision <= last.revision => {
-                return Ok(TimeLookup::Found(point(time)));
+                // A segment that was read in one go has no mark for its start.
+                let segment = next
+                    .starts
+                    .map(|name| self.log.segment(&name))
+                    .transpose()?;
+                let first = segment.and_then(|segment| segment.head().marks.first().copied());
+
+                return Ok(match first.filter(|first| first.revision > last.revision) {
+                    Some(until) => TimeLookup::Unwatched(
+                        last.point(last.at),
+                        UnwatchedPeriod {
+                            after,
+                            until: Some(until),
+                        },
+                    ),
+                    None => TimeLookup::Found(last.point(time)),
+                });
             }
             Some(_) => UnknownStateReason::Gap,
         };
-        Ok(TimeLookup::After(point(last.at), reason))
+        // Times in the log are rounded up to the second, and the recording can end at any point in it.
+        if time.duration_since(last.at) < SECOND {
+            return Ok(TimeLookup::Unwatched(
+                last.point(last.at),
+                UnwatchedPeriod { after, until: None },
+            ));
+        }
+        Ok(TimeLookup::After(last.point(last.at), reason))
+    }
+
+    fn confirmed_states(&self) -> impl Iterator<Item = RecordedState> {
+        self.confirmed.iter().filter_map(|confirmed| {
+            let in_log = confirmed.in_log();
+            let backup = self
+                .backups
+                .iter()
+                .find(|backup| backup.path.ends_with(&confirmed.backup));
+            let incarnation = backup.map(|backup| backup.incarnation);
+            Some(RecordedState {
+                at: confirmed.at,
+                revision: confirmed.revision,
+                incarnation: incarnation.or_else(|| self.incarnation_number(in_log))?,
+                in_log: Some(in_log),
+                starts: None,
+            })
+        })
+    }
+
+    /// Returns the last time at which a quorum confirmed that etcd was still at `revision`.
+    pub fn idle_until(&self, incarnation: usize, revision: i64) -> Option<Timestamp> {
+        let states = self.confirmed_states();
+        let same =
+            states.filter(|state| (state.incarnation, state.revision) == (incarnation, revision));
+        same.map(|state| state.at).max()
     }
 
     /// Returns the first recorded state after `time`.
@@ -119,9 +245,30 @@ impl Timeline {
                 revision: name.after.main(),
                 incarnation: *incarnation,
                 in_log: Some(name.incarnation),
+                starts: Some(*name),
             });
         let backups = self.backups.iter().map(RecordedState::from_backup);
         let later = logged.chain(backups).filter(|state| state.at > time);
+        let flushed = self.complete_at.and_then(|at| {
+            let TimelinePoint {
+                incarnation,
+                in_log,
+                revision,
+                ..
+            } = self.newest_point(self.running_incarnation()?)?;
+            Some(RecordedState {
+                at,
+                revision,
+                incarnation,
+                in_log,
+                starts: None,
+            })
+        });
+        let later = later.chain(
+            self.confirmed_states()
+                .chain(flushed)
+                .filter(|state| state.at >= time),
+        );
         later.min_by_key(|state| (state.at, state.revision))
     }
 
@@ -133,7 +280,7 @@ impl Timeline {
         incarnation: usize,
         time: Timestamp,
         prefixes: &[Vec<u8>],
-    ) -> Result<TimelinePoint, TimelineError> {
+    ) -> Result<TimeLookup, TimelineError> {
         let history = LogHistory::new(vec![self.log.segment(segment)?]);
         let around = history.marks_around_time(time);
         let begin = TimestampedRevision {
@@ -148,6 +295,16 @@ impl Timeline {
         let between =
             |mark: &TimestampedRevision| (after.revision..=until.revision).contains(&mark.revision);
         let marks = self.backups_in(incarnation).map(TimelineBackup::mark);
+        let confirmed = self
+            .confirmed
+            .iter()
+            .filter(|confirmed| confirmed.in_log() == segment.incarnation);
+        // Only an unchanged revision is exact, because it was read shortly after the recorded time.
+        let idle = confirmed.filter(|confirmed| confirmed.revision == after.revision);
+        let marks = marks.chain(idle.map(|idle| TimestampedRevision {
+            revision: idle.revision,
+            at: idle.at,
+        }));
         let (before, later): (Vec<_>, Vec<_>) =
             marks.filter(between).partition(|mark| mark.at <= time);
         after = before.into_iter().chain([after]).max().unwrap_or(after);
@@ -158,22 +315,42 @@ impl Timeline {
             None
         };
         let last = exact.unwrap_or(after);
-        Ok(TimelinePoint {
-            incarnation,
-            revision: last.revision,
+        let is_known =
+            last.revision >= until.revision || until.at.duration_since(after.at) <= SECOND;
+        let after = TimestampedRevision {
             at: last.at.max(after.at),
+            ..last
+        };
+        let point = TimelinePoint {
+            incarnation,
+            in_log: Some(segment.incarnation),
+            revision: after.revision,
+            at: after.at,
+        };
+        Ok(if is_known {
+            TimeLookup::Found(point)
+        } else {
+            TimeLookup::Unwatched(
+                point,
+                UnwatchedPeriod {
+                    after,
+                    until: Some(until),
+                },
+            )
         })
     }
 
     /// Returns the point in time of a revision, or `None` if the incarnation is not known to have
-    /// reached it.
+    /// reached it. If the log has the revision twice, `in_log` selects one, by default the later.
     pub fn at_revision(
         &self,
         incarnation: usize,
+        in_log: Option<IncarnationId>,
         revision: i64,
     ) -> Result<Option<TimelinePoint>, TimelineError> {
         let segment = self
             .segments_in(incarnation)
+            .filter(|name| in_log.is_none_or(|in_log| name.incarnation == in_log))
             .filter(|name| (name.after.main()..=name.to.main()).contains(&revision))
             .last();
         let backups = || self.backups_in(incarnation);
@@ -192,6 +369,7 @@ impl Timeline {
             let at = at.chain([mark.map_or(name.since, |mark| mark.at)]).max();
             return Ok(at.map(|at| TimelinePoint {
                 incarnation,
+                in_log: Some(name.incarnation),
                 revision,
                 at,
             }));
@@ -202,6 +380,7 @@ impl Timeline {
         let before = before.filter(|_| newest.is_some_and(|newest| newest >= revision));
         Ok(before.map(|before| TimelinePoint {
             incarnation,
+            in_log: None,
             revision,
             at: before.at,
         }))
@@ -210,12 +389,20 @@ impl Timeline {
     /// Returns the newest known point in time of an incarnation.
     pub fn newest_point(&self, incarnation: usize) -> Option<TimelinePoint> {
         let backups = self.backups_in(incarnation);
-        let backups = backups.map(|backup| (backup.revision, backup.at));
-        let segments = self.segments_in(incarnation);
-        let segments = segments.map(|name| (name.to.last_complete_revision(), name.until));
-        let (revision, at) = backups.chain(segments).max()?;
+        let backups = backups.map(|backup| (backup.revision, backup.at, None));
+        // An earlier chunk of the log can have higher revisions, which were rolled back.
+        let last = self.segments_in(incarnation).last();
+        let logged = last.map(|name| {
+            (
+                name.to.last_complete_revision(),
+                name.until,
+                Some(name.incarnation),
+            )
+        });
+        let (revision, at, in_log) = backups.chain(logged).max()?;
         Some(TimelinePoint {
             incarnation,
+            in_log,
             revision,
             at,
         })

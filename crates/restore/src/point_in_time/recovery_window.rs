@@ -1,10 +1,10 @@
 //! Computes the recovery window: each verified backup, plus the range that the change log covers
 //! without a gap after it.
 
-use crate::recovery_target::RecoveryTarget;
 use crate::source::RestoreSource;
 use change_log::{LogHistory, SegmentName, TimestampedRevision, covered_until};
 use jiff::Timestamp;
+use repository::timeline::PointInTime;
 use repository::timeline::{Timeline, TimelineBackup};
 use std::path::PathBuf;
 
@@ -24,11 +24,22 @@ pub(super) struct BaseBackup {
     pub(super) at: Option<Timestamp>,
 }
 
-/// Returns the newest backup that `history` can roll forward to `revision`.
+impl BaseBackup {
+    /// Ranks the backups that can reach a point. An idle etcd has the same revision in a later
+    /// backup, but may have other users and leases, so the backups from before `time` come first.
+    pub(super) fn rank(&self, time: Option<Timestamp>) -> (bool, i64, i64) {
+        let at = self.at.map_or(0, Timestamp::as_millisecond);
+        let is_later = time.zip(self.at).is_some_and(|(time, at)| at > time);
+        (!is_later, self.revision, if is_later { -at } else { at })
+    }
+}
+
+/// Returns the best backup that `history` can roll forward to `revision`.
 pub(super) fn select_base_backup<'b>(
     history: &LogHistory<'_>,
     bases: impl Iterator<Item = &'b BaseBackup>,
     revision: i64,
+    time: Option<Timestamp>,
 ) -> Option<&'b BaseBackup> {
     let names = history.segments();
     let reaches_target = |base: &&BaseBackup| {
@@ -36,7 +47,7 @@ pub(super) fn select_base_backup<'b>(
             && covered_until(names, base.revision).max(base.revision) >= revision
     };
     let mut bases: Vec<_> = bases.filter(reaches_target).collect();
-    bases.sort_by_key(|base| std::cmp::Reverse((base.revision, base.at)));
+    bases.sort_by_key(|base| std::cmp::Reverse(base.rank(time)));
     // Skip corrupt backups, because an older one can reach the revision too.
     bases.into_iter().find(|base| {
         let source = RestoreSource::open(&base.path);
@@ -50,7 +61,13 @@ pub(super) fn timeline_ranges(timeline: &Timeline) -> Vec<RestorableRange> {
     incarnations.reverse();
     let ranges_of = |(incarnation, _)| {
         let marks = timeline.backups_in(incarnation).map(TimelineBackup::mark);
-        merge_ranges(marks.collect(), &intact_segments(timeline, incarnation))
+        let mut ranges = merge_ranges(marks.collect(), &intact_segments(timeline, incarnation));
+        for RestorableRange { to, .. } in &mut ranges {
+            to.at = timeline
+                .idle_until(incarnation, to.revision)
+                .map_or(to.at, |idle| idle.max(to.at));
+        }
+        ranges
     };
     incarnations.into_iter().flat_map(ranges_of).collect()
 }
@@ -70,15 +87,17 @@ pub(super) fn ranges_from_base(timeline: &Timeline, base: &BaseBackup) -> Vec<Re
         revision: base.revision,
         at: base.at.unwrap_or(Timestamp::MIN),
     };
+    let source = RestoreSource::open(&base.path);
+    let continues = |names: &Vec<SegmentName>| {
+        source.as_ref().is_ok_and(|source| {
+            source
+                .is_continued_by(&timeline.load_history(names))
+                .unwrap_or(false)
+        })
+    };
     let incarnations = timeline.incarnations().into_iter();
-    let ranges = incarnations.flat_map(|(incarnation, _)| {
-        merge_ranges(vec![mark], &intact_segments(timeline, incarnation))
-    });
-    let longest = ranges.max_by_key(|range| range.to.revision);
-    vec![longest.unwrap_or(RestorableRange {
-        from: mark,
-        to: mark,
-    })]
+    let logged = incarnations.flat_map(|(incarnation, _)| intact_segments(timeline, incarnation));
+    merge_ranges(vec![mark], &logged.filter(continues).collect::<Vec<_>>())
 }
 
 /// Returns the merged ranges for the backups and change log histories of one incarnation.
@@ -112,22 +131,36 @@ fn merge_ranges(
     merged
 }
 
-/// Formats the nearest recovery points before and after `target` as command-line flags.
-pub(super) fn suggest_nearest_points(ranges: &[RestorableRange], target: RecoveryTarget) -> String {
-    let is_before = |mark: &TimestampedRevision| match target {
-        RecoveryTarget::Time(time) => mark.at <= time,
-        RecoveryTarget::Revision(revision) => mark.revision <= revision,
+/// Formats the nearest recovery points before and after `target` as command-line flags. A revision
+/// that `is_ambiguous` is replaced with its time.
+pub(super) fn suggest_nearest_points(
+    ranges: &[RestorableRange],
+    target: PointInTime,
+    is_ambiguous: &dyn Fn(i64) -> bool,
+) -> String {
+    let is_before = |mark: &TimestampedRevision| {
+        target.time().is_none_or(|time| mark.at <= time)
+            && target
+                .revision()
+                .is_none_or(|revision| mark.revision <= revision)
     };
-    let order = |mark: &TimestampedRevision| match target {
-        RecoveryTarget::Time(_) => (mark.at.as_second(), mark.revision),
-        RecoveryTarget::Revision(_) => (mark.revision, 0),
+    let order = |mark: &TimestampedRevision| match target.revision() {
+        Some(_) => (mark.revision, 0),
+        None => (mark.at.as_second(), mark.revision),
     };
     let ends = || ranges.iter().flat_map(|range| [range.from, range.to]);
     let before = ends().filter(is_before).max_by_key(order);
     let after = ends().filter(|mark| !is_before(mark)).min_by_key(order);
     let text = |mark: TimestampedRevision| {
+        if is_ambiguous(mark.revision) {
+            return format!(
+                "{} (revision {})",
+                PointInTime::Time(mark.at).flag(),
+                mark.revision
+            );
+        }
         let known = (mark.at != Timestamp::MIN).then(|| format!(" ({:.0})", mark.at));
-        let flag = RecoveryTarget::Revision(mark.revision).flag();
+        let flag = PointInTime::Revision(mark.revision).flag();
         format!("{flag}{}", known.unwrap_or_default())
     };
     match (before.map(text), after.map(text)) {
@@ -137,13 +170,6 @@ pub(super) fn suggest_nearest_points(ranges: &[RestorableRange], target: Recover
         (Some(before), None) => format!("use the most recent recovery point instead: {before}"),
         (None, Some(after)) => format!("use the earliest recovery point instead: {after}"),
         (None, None) => "there is no verified backup".into(),
-    }
-}
-
-pub(super) fn describe_target(target: RecoveryTarget) -> String {
-    match target {
-        RecoveryTarget::Time(time) => format!("the state at {time:.0}"),
-        RecoveryTarget::Revision(revision) => format!("revision {revision}"),
     }
 }
 

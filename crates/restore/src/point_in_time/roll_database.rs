@@ -46,7 +46,7 @@ impl RestoreSource {
 /// Returns the reopened file and its data length, or `None` if `copy` already holds the database.
 pub(crate) fn move_to_recovery_point(
     source: &RestoreSource,
-    _copied: &RegularFile,
+
     copy: &DatabaseCopy,
     scratch_dir: &Path,
     monitor: &dyn ProgressMonitor,

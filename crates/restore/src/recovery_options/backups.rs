@@ -4,14 +4,15 @@
 use super::cross_check::ReferenceBackup;
 use super::ranking::RecoveryOptionVerdict::{Rejected, Verified};
 use super::ranking::{RecoveryOption, RecoveryOptionSource};
+use crate::caveat::{Caveat, CaveatKind};
 use crate::plan::SourceCheckOptions;
-use crate::point_in_time::caveats::point_in_time_caveats;
-use crate::recovery_target::PointInTimeRevision;
+use crate::point_in_time::caveats::{caveats_after_backup, point_in_time_caveats};
+use crate::point_in_time::log_continuation::{LogContinuation, flush_change_log};
+use crate::point_in_time::resolve_target::caveat_if_previous;
 use crate::source::RestoreSource;
-use change_log::{LogPosition, SegmentName, covered_until};
 use disk::progress::ProgressMonitor;
 use etcd_file::new_cluster::DatabaseInfo;
-use repository::change_log::{ChangeLog, ChangeLogError, taken_at};
+use repository::change_log::{ChangeLog, taken_at};
 use repository::directory::{Repository, RepositoryEntry, RepositoryEntryKind};
 use std::path::Path;
 
@@ -46,6 +47,7 @@ impl CandidateBackupFilter<'_> {
         let Ok(repository) = Repository::open(self.root) else {
             return result;
         };
+        let unflushed = self.latest.and_then(|_| flush_change_log(self.root));
         for entry in self.newest_first(&repository) {
             let path = self.root.join(&entry.name);
             if !(self.is_same_cluster)(&path) {
@@ -74,6 +76,7 @@ impl CandidateBackupFilter<'_> {
                     result.roll_forward(&mut reference, (self.root, &entry.name), monitor);
                     result.options.push(backup_only(Verified));
                     result.reference = Some(reference);
+                    result.add_caveats(self.root, &path, unflushed);
                     break;
                 }
                 Err(Rejection(reason)) => result.options.push(backup_only(Rejected(reason))),
@@ -140,16 +143,33 @@ fn open(
     Ok((source, info.map_err(|error| Rejection(error.reason()))?))
 }
 
-/// The part of the change log that follows a backup.
-struct LogContinuation {
-    /// The intact segments, from the one that ends with the backup.
-    intact: Vec<SegmentName>,
-    /// The error in the segment after `intact`, if any.
-    damage: Option<ChangeLogError>,
-    last: SegmentName,
-}
-
 impl BackupRecoveryOptions {
+    /// Adds the ways in which the options that start from `backup` fall short of the newest state.
+    fn add_caveats(&mut self, root: &Path, backup: &Path, unflushed: Option<Caveat>) {
+        let valid = self.options.iter().filter(|option| option.is_valid());
+        let reached = valid.filter_map(|option| option.revision).max();
+        let unusable = self
+            .options
+            .iter()
+            .find(|option| option.revision > reached)
+            .map(|option| {
+                let (source, point, verdict) =
+                    (&option.source, option.recovery_point(), &option.verdict);
+                CaveatKind::OmittedChanges.with(format!(
+                    "{source} has newer data ({point}), but was {verdict}"
+                ))
+            });
+        let mut caveats = caveats_after_backup(backup, None);
+        caveats.extend(
+            [unusable, unflushed, caveat_if_previous(root, backup)]
+                .into_iter()
+                .flatten(),
+        );
+        for option in self.options.iter_mut().filter(|option| option.is_valid()) {
+            option.caveats.extend_from_slice(&caveats);
+        }
+    }
+
     fn roll_forward(
         &mut self,
         reference: &mut ReferenceBackup,
@@ -157,20 +177,14 @@ impl BackupRecoveryOptions {
         monitor: &dyn ProgressMonitor,
     ) {
         // A backup that was downloaded with its changes has a log of its own.
-        let logs = [(true, root.join(backup)), (false, root.into())].into_iter();
-        let found = logs.filter_map(|(is_downloaded, dir)| {
-            Some((
-                find_continuation(reference, &ChangeLog::inside(&dir))?,
-                is_downloaded,
-                dir,
-            ))
-        });
-        let furthest = found.max_by_key(|(own, ..)| covered_until(&own.intact, reference.revision));
-        let Some((continuation, is_downloaded, root)) = furthest else {
+        let path = root.join(backup);
+        let Some(continuation) =
+            LogContinuation::furthest(&reference.source, reference.revision, &[&path, root])
+        else {
             return;
         };
-        reference.log = ChangeLog::inside(&root);
-        let (intact, last) = (continuation.intact, continuation.last);
+        reference.log = ChangeLog::inside(&continuation.dir);
+        let (last, is_downloaded) = (continuation.last, continuation.dir == path);
         let history = last.incarnation.number;
         let option = |revision, verdict| {
             let backup = backup.into();
@@ -182,28 +196,17 @@ impl BackupRecoveryOptions {
             RecoveryOption::new(source, Some(revision), verdict)
         };
         let logged = last.to.last_complete_revision();
-        let reached = covered_until(&intact, reference.revision);
+        let reached = continuation.reached;
         self.logged = Some(logged);
-        if logged > reached {
-            let reason = match continuation.damage {
-                Some(damage) => damage.to_string(),
-                None => format!("the change log has a gap after revision {reached}"),
-            };
+        if let Some(reason) = continuation.obstacle() {
             self.options.push(option(logged, Rejected(reason)));
         }
         if reached > reference.revision {
-            reference.source.point = Some(PointInTimeRevision {
-                repository: root,
-                incarnation: history,
-                revision: reached,
-            });
-            let end = intact
-                .iter()
-                .rfind(|segment| segment.to.last_complete_revision() == reached);
+            reference.source.point = Some(continuation.end());
             self.options
                 .push(match point_in_time_caveats(&reference.source, monitor) {
                     Ok(caveats) => RecoveryOption {
-                        time: end.map(|end| end.until),
+                        time: continuation.end_time(),
                         caveats,
                         ..option(reached, Verified)
                     },
@@ -211,52 +214,6 @@ impl BackupRecoveryOptions {
                 });
             reference.rolled_forward = reference.source.point.take();
         }
-        reference.segments = intact;
+        reference.segments = continuation.intact;
     }
-}
-
-/// Finds the segments that continue a backup. If etcd was restored to that backup, several
-/// incarnations continue it, and the newest one has the cluster's last state.
-fn find_continuation(reference: &ReferenceBackup, log: &ChangeLog) -> Option<LogContinuation> {
-    let source = &reference.source;
-    let end = LogPosition::end_of(reference.revision);
-    let segments = log.list_segments().ok()?;
-    let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
-    let record = source.record.as_ref();
-    let cluster_id = record.map(|record| &record.member.cluster_id);
-    let mut histories = names
-        .chunk_by(|segment, next| segment.incarnation == next.incarnation)
-        .rev();
-    histories.find_map(|names| {
-        let last = *names.last()?;
-        let later: Vec<_> = names.iter().filter(|name| name.to >= end).collect();
-        let is_same_cluster = cluster_id == Some(&format!("{:x}", last.incarnation.cluster_id));
-        names.first().filter(|first| first.after <= end)?;
-        later.first()?;
-        let (mut intact, mut damage) = (Vec::new(), None);
-        for name in later {
-            match log.verify(name) {
-                Ok(()) => intact.push(*name),
-                // The restore can do without the segment that ends with the backup.
-                Err(_) if name.to == end => {}
-                Err(error) => {
-                    damage = Some(error);
-                    break;
-                }
-            }
-        }
-        // If the segments around the backup are lost, only the cluster ID can be compared.
-        let is_comparable = intact.first().is_some_and(|first| first.after <= end);
-        let belongs = if is_comparable {
-            let (history, _) = log.history_from_segments(intact.iter().take(2));
-            source.is_continued_by(&history).unwrap_or(is_same_cluster)
-        } else {
-            is_same_cluster
-        };
-        belongs.then_some(LogContinuation {
-            intact,
-            damage,
-            last,
-        })
-    })
 }

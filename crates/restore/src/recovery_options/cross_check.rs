@@ -42,6 +42,18 @@ impl ReferenceBackup {
         wal_dir: &Path,
         monitor: &dyn ProgressMonitor,
     ) -> RecoveryOptionVerdict {
+        // Revisions cannot rank two histories. The restore may have been undone since.
+        if let (Ok(backup), Ok(member)) = (self.source.facts(), database.facts())
+            && backup.is_restored_from(&member)
+            && backup
+                .origin
+                .is_some_and(|origin| origin.parent.revision < revision)
+        {
+            return RecoveryOptionVerdict::Diverged(
+                "the backup is from a cluster that was restored to an earlier state of this member"
+                    .into(),
+            );
+        }
         if revision < self.revision {
             return RecoveryOptionVerdict::Superseded;
         }

@@ -3,6 +3,7 @@
 use super::cross_check::ReferenceBackup;
 use super::ranking::RecoveryOptionSource::{Database, DatabaseAndPartialWal, DatabaseAndWal};
 use super::ranking::{RecoveryOption, RecoveryOptionVerdict};
+use crate::caveat::{Caveat, CaveatKind};
 use crate::error::RestoreError;
 use crate::metadata_and_cleanup::restored_cluster_id;
 use crate::plan::SourceCheckOptions;
@@ -138,12 +139,12 @@ impl MemberRecoveryFiles<'_> {
     }
 }
 
-fn caveats(replayed: &WalReplayedDatabase) -> Vec<String> {
+fn caveats(replayed: &WalReplayedDatabase) -> Vec<Caveat> {
     let count = replayed.maybe_unconfirmed_entries;
     let text = format!(
         "includes {} from the WAL that the cluster may not have committed. Writes that appeared \
          to fail may take effect after the restore",
         counted(count, "request")
     );
-    Vec::from_iter((count > 0).then_some(text))
+    Vec::from_iter((count > 0).then(|| CaveatKind::UncommittedWrites.with(text)))
 }

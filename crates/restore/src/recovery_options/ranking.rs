@@ -1,5 +1,6 @@
 //! Defines recovery options and ranks them by how little data they lose.
 
+use crate::caveat::Caveat;
 use jiff::Timestamp;
 use serde::Serialize;
 use std::fmt;
@@ -59,8 +60,11 @@ pub struct RecoveryOption {
     #[serde(flatten)]
     pub verdict: RecoveryOptionVerdict,
     /// How the restored state can differ from the cluster at that revision.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub caveats: Vec<String>,
+    #[serde(
+        skip_serializing_if = "Vec::is_empty",
+        serialize_with = "serialize_messages"
+    )]
+    pub caveats: Vec<Caveat>,
     /// The Raft term of the last WAL entry. It outranks the revision when comparing members,
     /// because a deposed leader can have more entries, none of them committed (`isUpToDate` in
     /// etcd-io/raft, `log.go`).
@@ -69,6 +73,10 @@ pub struct RecoveryOption {
     /// The highest revision that a readable WAL could lead to, if it cannot be replayed.
     #[serde(skip)]
     pub unreplayed_to: Option<i64>,
+}
+
+fn serialize_messages<S: serde::Serializer>(caveats: &[Caveat], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(caveats.iter().map(|caveat| &caveat.message))
 }
 
 impl RecoveryOptionSource {

@@ -25,8 +25,9 @@ pub(crate) struct LogProgress {
     pub(crate) checkpoint: Option<Checkpoint>,
 }
 
-/// The log's progress, with the backup that it rolls forward to its end, if there is one.
-pub(crate) type CheckedLog = (LogProgress, Option<RetainedBackup>);
+/// The log's progress, with the backup that it rolls forward to its end, if there is one, and
+/// the completion time of the newest backup that was considered.
+pub(crate) type CheckedLog = (LogProgress, Option<RetainedBackup>, Option<Timestamp>);
 
 /// Tracks the highest age of a recovery point. The age peaks just before each advance, so scrapes
 /// would miss it.

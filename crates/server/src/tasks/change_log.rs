@@ -410,9 +410,12 @@ impl ChangeLogTask<'_> {
     fn report_problem(&self, state: &mut TaskState, error: &ChangeLogError) {
         let problem = problem_message(error);
         if state.logged.as_ref() != Some(&problem) {
-            tracing::warn!(
-                "cannot update the change log: {problem}; retrying (backups are not affected)"
-            );
+            let impact = if error.needs_user() {
+                "backups will fail too, unless the server has valid credentials"
+            } else {
+                "backups are not affected"
+            };
+            tracing::warn!("cannot update the change log: {problem}; retrying ({impact})");
         }
         state.logged = Some(problem.clone());
         self.state.set_change_log_problem(Some(problem));

@@ -5,15 +5,18 @@ use crate::state::ServerState;
 use crate::state::inventory::RetainedBackup;
 use crate::state::recovery_points::{CheckedLog, LogProgress};
 use change_log::covered_until;
+use disk::watchdog::DiskWatchdog;
 use jiff::Timestamp;
 use repository::change_log::ChangeLog;
+use repository::change_log::ChangeLogError;
+use repository::change_log::confirmed::ConfirmedRevision;
 use repository::directory::{Repository, file_names::snapshot_file};
 use std::sync::Arc;
 
 /// Measures after each checkpoint and each scan of the backup directory. Never returns.
 pub(crate) async fn measure(state: Arc<ServerState>) {
     let (mut progress, mut scans) = (state.log_progress.subscribe(), state.subscribe_to_scans());
-    let mut logged_until = None;
+    let (mut logged_until, mut has_failed, disk) = (None, false, DiskWatchdog::default());
     loop {
         tokio::select! {
             _ = progress.changed() => {}
@@ -24,15 +27,30 @@ pub(crate) async fn measure(state: Arc<ServerState>) {
         let backups = status.inventory.entries;
         let with_quorum = backups.iter().find(|backup| backup.record.linearized);
         let backed_up_until = with_quorum.map(|backup| backup.record.started_at);
-        let shared = state.clone();
-        let check = move || current.map(|current| (current, find_base(&shared, current, backups)));
+        let (shared, newest) = (
+            state.clone(),
+            backups.first().map(|backup| backup.record.finished_at),
+        );
+        let check =
+            move || current.map(|current| (current, find_base(&shared, current, backups), newest));
         let checked: Option<CheckedLog> = tokio::task::spawn_blocking(check).await.ok().flatten();
         let checkpoint = current.and_then(|current| current.checkpoint);
+        state.checked_log.send_replace(checked.clone());
         logged_until = match checked {
-            Some((_, Some(_))) => checkpoint.map(|checkpoint| checkpoint.at).or(logged_until),
+            Some((progress, Some(base), _)) => {
+                let log = ChangeLog::inside(state.repository());
+                let stored = disk.run("writing the change log", move || {
+                    store_checkpoint(&log, progress, base)
+                });
+                let stored = stored.await.unwrap_or_else(|hang| Err(hang.into()));
+                if let (Err(error), false) = (&stored, has_failed) {
+                    tracing::warn!("cannot advance the local recovery point: {error}; retrying");
+                }
+                has_failed = stored.is_err();
+                stored.unwrap_or(None).or(logged_until)
+            }
             _ => None,
         };
-        state.checked_log.send_replace(checked);
         state.update_recovery_points(|points| {
             let now = Timestamp::now();
             // A time in the future comes from a clock that has since been corrected.
@@ -52,6 +70,33 @@ pub(crate) async fn measure(state: Arc<ServerState>) {
             }
         });
     }
+}
+
+/// Makes the checkpoint visible to restores, which must accept every time that is reported as
+/// covered. Returns its time.
+fn store_checkpoint(
+    log: &ChangeLog,
+    progress: LogProgress,
+    base: RetainedBackup,
+) -> Result<Option<Timestamp>, ChangeLogError> {
+    let Some(checkpoint) = progress.checkpoint else {
+        return Ok(None);
+    };
+    // The segments of a busy cluster already cover it.
+    if log
+        .coverage()?
+        .is_none_or(|coverage| coverage.until < checkpoint.at)
+    {
+        log.confirm(ConfirmedRevision {
+            watch_opened_at: progress.watch_opened_at,
+            incarnation: progress.incarnation.number,
+            cluster_id: progress.incarnation.cluster_id,
+            backup: base.name,
+            revision: checkpoint.revision,
+            at: checkpoint.at,
+        })?;
+    }
+    Ok(Some(checkpoint.at))
 }
 
 /// Returns the newest backup that the log has reached, if the log continues it without a gap.
@@ -82,7 +127,7 @@ fn find_base(
         .checked_log
         .borrow()
         .as_ref()
-        .is_some_and(|(before, base)| {
+        .is_some_and(|(before, base, _)| {
             before.incarnation == progress.incarnation
                 && base.as_ref().is_some_and(|base| base.name == backup.name)
         })

@@ -117,7 +117,7 @@ impl ChangeTask {
 
     fn step(
         &mut self,
-        (progress, backup): &CheckedLog,
+        (progress, backup, _): &CheckedLog,
     ) -> Result<bool, Box<dyn std::error::Error>> {
         let open = self
             .destination
@@ -200,7 +200,7 @@ impl ChangeTask {
     }
 
     /// Requests a backup if the chain needs one. Returns whether one exists and can be uploaded.
-    fn request_backup(&mut self, (progress, base): &CheckedLog) -> bool {
+    fn request_backup(&mut self, (progress, base, considered): &CheckedLog) -> bool {
         let Some(required) = self.uploader.status.required_backup else {
             return false;
         };
@@ -215,7 +215,8 @@ impl ChangeTask {
             .state
             .newest_backup()
             .map(|newest| newest.record.finished_at);
-        let is_settled = newest < progress.checkpoint.map(|checkpoint| checkpoint.at)
+        let is_settled = newest == *considered
+            && newest < progress.checkpoint.map(|checkpoint| checkpoint.at)
             && self.state.write_lock.try_lock().is_ok();
         let [earlier, last] = self.backups_requested_at;
         let limiting = if newest == self.newest_at_request {

@@ -489,6 +489,12 @@ spec:
                     description: The number of gaps in the change log, during which changes were not recorded.
                     format: int64
                     type: integer
+                  mismatch:
+                    description: |-
+                      A human-readable description of the recorded changes that did not match a backup in the last
+                      24 hours.
+                    nullable: true
+                    type: string
                   problem:
                     description: A human-readable description of why the last attempt to record changes failed.
                     nullable: true
@@ -2935,6 +2941,16 @@ spec:
         summary: "{{ `{{` }} $labels.instance }} has unreadable etcd backups"
       expr: etcd_lifeboat_unreadable_backups > 0
       for: 5m
+      labels:
+        severity: warning
+    - alert: EtcdLifeboatChangeLogMismatch
+      annotations:
+        description: >-
+          Recorded changes differed from the data in a backup, and were removed from the
+          log. Check whether etcd was rolled back, and check the member for corruption.
+        runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatchangelogmismatch" | quote }}
+        summary: The etcd change log on {{ `{{` }} $labels.instance }} did not match a backup
+      expr: etcd_lifeboat_change_log_mismatched_segments > 0
       labels:
         severity: warning
     - alert: EtcdLifeboatBackupNotRestorable

@@ -2,10 +2,12 @@
 
 pub(crate) mod terminal;
 
-use crate::cli::backup_source::{Changes, RollForwardArgs, SourceArgs};
+use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::SourceRequest;
 use crate::cli::color::Painter;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::etcd_connection::UserArgs;
+use crate::cli::flags::point_in_time::PointInTimeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::process_setup::runtime;
 use crate::cli::prompt::Confirmation;
@@ -16,6 +18,8 @@ use recovery::diagnosis::{
 use recovery::journal::MultiMemberRestoreSettings;
 use recovery::{ClusterRestoreOptions, LocalNode, NewMachine, RecoveryError, RestoreFrom};
 use repository::directory::DEFAULT_ROOT;
+use repository::timeline::PointInTime;
+use restore::BackupSource;
 use restore::new_cluster::initial_cluster::InitialCluster;
 use restore::new_cluster::token::RestoreId;
 use restore::random_restore_id;
@@ -55,10 +59,10 @@ pub(crate) struct Args {
     /// Backup to restore: a backup name, `latest`, a path, or the URL of an off-site backup, such
     /// as s3://BUCKET/PREFIX#NODE
     #[arg(value_name = "BACKUP", group = "action")]
-    backup: Option<String>,
+    backup: Option<BackupSource>,
     /// Restore the most recent recoverable state. Considers this node's database, WAL, backups and
-    /// change log or, with an off-site URL, the most recent uploaded changes
-    #[arg(long, conflicts_with_all = ["from_this_disk", "stand_down", "join", "continue", "resume", "rollback", "output", "moment", "to_revision", "restore_id"])]
+    /// change log. With a specific BACKUP or URL, uses the changes recorded after that backup
+    #[arg(long, conflicts_with_all = ["from_this_disk", "stand_down", "join", "continue", "resume", "rollback", "output", "at", "at_revision", "restore_id"])]
     newest: bool,
     /// Restore from this node's own database, replaying as much of the WAL as possible
     #[arg(long, group = "action")]
@@ -152,8 +156,8 @@ pub(crate) struct Args {
         help_heading = "New machine"
     )]
     advertise_address: Option<std::net::IpAddr>,
-    #[command(flatten)]
-    moment: RollForwardArgs,
+    #[command(flatten, next_help_heading = "Point-in-time recovery")]
+    point: PointInTimeArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -171,6 +175,26 @@ struct Diagnosis<'f> {
 impl Args {
     fn is_restore(&self) -> bool {
         self.backup.is_some() || self.newest || self.from_this_disk
+    }
+
+    /// Downloads an off-site backup into the backup directory, where `--resume` finds it again.
+    fn restore_from(&self, point: Option<PointInTime>) -> anyhow::Result<RestoreFrom> {
+        let source = match &self.backup {
+            None | Some(BackupSource::Latest) if self.newest && self.members.is_none() => {
+                return Ok(RestoreFrom::Newest);
+            }
+            None => return Ok(RestoreFrom::LocalDisk),
+            Some(source) => source,
+        };
+        let request = SourceRequest {
+            is_kept: true,
+            ..SourceRequest::new(&self.backup_path, point, &self.backup_path)
+        };
+        let local = self.source.fetch(source, request)?;
+        if let Some(omitted) = local.offsite.and_then(|offsite| offsite.omitted) {
+            output::note(&omitted.caveat().to_string());
+        }
+        Ok(RestoreFrom::Backup(local.source, local.point))
     }
 
     fn has_action(&self) -> bool {
@@ -247,8 +271,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return Err(usage_error(problem));
     }
     let user = args.user.to_user().map_err(usage_error)?;
-    let target = args.moment.point_in_time().map_err(usage_error)?;
-    if target.is_some() && args.backup.is_none() {
+    let point = args.point.parse(args.newest)?;
+    if point.is_some() && !args.newest && args.backup.is_none() {
         return Err(usage_error(
             "--at and --at-revision can only be used with a BACKUP argument, such as `latest`",
         ));
@@ -256,34 +280,26 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let multi_node = args
         .multi_node_restore(random_restore_id()?)
         .map_err(usage_error)?;
-    let backup = args.backup.as_deref();
-    let changes = Changes::from_flags(target, args.newest);
-    let backup = backup.map(|text| {
-        args.source
-            .download_if_url(text, &args.backup_path, changes)
-    });
-    let (backup, target) = backup.transpose()?.unzip();
-    let target = target.flatten();
-    let runtime = runtime()?;
-    let node = LocalNode::load(&args.backup_path, (backup.as_deref(), target), user.clone());
-    let node = runtime.block_on(node);
+
     let terminal = &TerminalConsole {
         confirmation: Confirmation { is_given: args.yes },
         print: output::print,
     };
     let options = ClusterRestoreOptions {
-        from: match backup {
-            Some(backup) => RestoreFrom::Backup { backup, target },
-            None if args.newest => RestoreFrom::Newest,
-            None => RestoreFrom::LocalDisk,
-        },
+        from: args.restore_from(point)?,
         without: args.without.clone(),
         together: multi_node,
         skip_hash_check: args.skip_hash_check,
         allow_corrupt_alarm: args.allow_corrupt_alarm,
         dry_run: args.plan,
     };
-    let node = match node {
+    let runtime = runtime()?;
+    let node = LocalNode::load(
+        &args.backup_path,
+        args.is_restore().then_some(&options),
+        user.clone(),
+    );
+    let node = match runtime.block_on(node) {
         Ok(node) => node,
         Err(error) => {
             let machine = NewMachine {

@@ -18,7 +18,7 @@ use text::display::format_duration;
 pub(super) struct FleetArgs {
     /// Test the newest off-site backup of every cluster under this URL, or listed in this YAML
     /// file. Without a private key, only the age of encrypted backups is checked
-    #[arg(long, value_name = "URL|FILE", conflicts_with_all = ["backup", "moment", "to_revision", "newest"])]
+    #[arg(long, value_name = "URL|FILE", conflicts_with_all = ["backup", "at", "at_revision", "newest"])]
     pub(super) all: Option<String>,
     /// Fail a cluster whose newest backup is older than this
     #[arg(long, value_name = "DURATION", default_value = "3h", requires = "all", conflicts_with = "backup", value_parser = parse_duration)]

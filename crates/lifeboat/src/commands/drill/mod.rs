@@ -3,9 +3,11 @@
 #[cfg(feature = "offsite")]
 mod fleet;
 
-use crate::cli::backup_source::{Changes, RollForwardArgs, SourceArgs};
+use crate::cli::backup_source::SourceArgs;
+use crate::cli::backup_source::SourceRequest;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::etcd_connection::UserArgs;
+use crate::cli::flags::point_in_time::PointInTimeArgs;
 use crate::cli::output::{self, Format, one_line};
 use crate::cli::progress_bar::TerminalProgress;
 use anyhow::Context;
@@ -13,6 +15,7 @@ use disk::progress::RateLimitingMonitor;
 use drill::local::{LocalDrill, ScratchSpace, find_program};
 use drill::report::{DrillReport, DrillStep, StepError, StepName, StepResult};
 use repository::directory::DEFAULT_ROOT;
+use restore::BackupSource;
 use restore::LATEST;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,9 +38,9 @@ Exit codes: 0 no step failed, 1 failure, 2 usage error.")]
 pub(crate) struct Args {
     /// Backup to test: a backup name, `latest`, a path, or the URL of an off-site backup
     #[arg(value_name = "BACKUP", default_value = LATEST)]
-    backup: String,
-    /// With an off-site URL, include the most recent uploaded changes
-    #[arg(long, conflicts_with_all = ["moment", "to_revision"])]
+    backup: BackupSource,
+    /// Include the changes recorded after the backup
+    #[arg(long, conflicts_with_all = ["at", "at_revision"])]
     newest: bool,
     /// etcd binary to start [default: this node's own etcd, or else the one in PATH]
     #[arg(long, value_name = "PATH")]
@@ -56,8 +59,8 @@ pub(crate) struct Args {
     output: Format,
     #[command(flatten)]
     user: UserArgs,
-    #[command(flatten)]
-    moment: RollForwardArgs,
+    #[command(flatten, next_help_heading = "Point-in-time recovery")]
+    point: PointInTimeArgs,
     #[command(flatten)]
     source: SourceArgs,
     #[cfg(feature = "offsite")]
@@ -106,7 +109,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 fn run_one(args: &Args, drill: &LocalDrill, parent: &Path) -> anyhow::Result<DrillReport> {
-    let target = args.moment.point_in_time().map_err(usage_error)?;
+    let point = args.point.parse(args.newest)?;
     let scratch = ScratchSpace::create(parent).with_context(|| {
         format!(
             "cannot create a directory in {}; choose another one with --scratch-dir",
@@ -114,20 +117,20 @@ fn run_one(args: &Args, drill: &LocalDrill, parent: &Path) -> anyhow::Result<Dri
         )
     })?;
     let resolve = || {
-        args.source.resolve_at(
-            args.backup.as_ref(),
-            &args.backup_path,
-            scratch.path(),
-            Changes::from_flags(target, args.newest),
-        )
+        let source = args.source.fetch(
+            &args.backup,
+            SourceRequest::new(&args.backup_path, point, scratch.path()),
+        )?;
+        let resolved = source.resolve()?;
+        anyhow::Ok((source, resolved))
     };
     let mut report = DrillReport::new("at the given URL");
-    let resolved = if args.backup.contains("://") {
+    let resolved = if matches!(args.backup, BackupSource::Url(_)) {
         report.step(StepName::Download, || {
             let (source, point) =
                 resolve().map_err(|error| StepError::Failed(output::with_causes(&error)))?;
-            let url = source.url.clone().unwrap_or_default();
-            if source.is_fallback {
+            let url = source.url().unwrap_or_default();
+            if point.is_fallback {
                 return Err(StepError::Failed(format!(
                     "the newest backup is unusable; a restore would fall back to {url}"
                 )));
@@ -141,19 +144,16 @@ fn run_one(args: &Args, drill: &LocalDrill, parent: &Path) -> anyhow::Result<Dri
         report.skip_remaining("an earlier step failed");
         return Ok(report);
     };
-    source.explain_latest();
-    let backup = &source.selected.path;
+    if source.point.is_some() || source.offsite.is_some() {
+        source.warn_about_keys(&point);
+    }
+    let backup = &point.backup;
     report.backup = backup
         .file_name()
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned();
-    if source
-        .selected
-        .latest
-        .as_ref()
-        .is_some_and(|latest| latest.is_fallback)
-    {
+    if point.is_fallback {
         let problem = format!(
             "the newest backup is unusable; a restore would fall back to {}",
             report.backup
@@ -165,13 +165,7 @@ fn run_one(args: &Args, drill: &LocalDrill, parent: &Path) -> anyhow::Result<Dri
     }
     let bar = TerminalProgress::new();
     let monitor = RateLimitingMonitor::new(Arc::new(bar.clone()), None);
-    drill.run(
-        backup,
-        point.and_then(|point| point.point),
-        &scratch,
-        &monitor,
-        &mut report,
-    );
+    drill.run(backup, point.point.clone(), &scratch, &monitor, &mut report);
     bar.finish();
     if let Err(error) =
         drill::last_result::record_manual(&args.backup_path, backup, report.to_event())

@@ -1,19 +1,15 @@
 //! Implements `etcd-lifeboat get`, which shows objects at a point in time.
 
 use super::object_output::{self, ObjectFormat, ObjectOutputArgs};
-use super::raw_keys::{
-    RawArgs, base64, describe_key_range, escape_bytes, key_range, open_key_state,
-    parse_point_in_time,
-};
-use crate::cli::backup_source::Changes;
+use super::raw_keys::{RawArgs, base64, describe_key_range, escape_bytes, key_range};
+use crate::cli::flags::point_in_time::PointInTimeArgs;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::{
-    DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs,
+    DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs,
 };
 use anyhow::ensure;
-use queries::PointInTime;
-use queries::{GetQuery, QueryError};
-use restore::RecoveryTarget;
+use queries::GetQuery;
+use queries::raw_keys::PastKeyspace;
 use serde_json::json;
 use std::io::Write;
 
@@ -31,14 +27,18 @@ Examples:
 
 Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "clean"])))]
+#[command(mut_arg("at", |at| at.help(
+    "Use the state as of TIME, such as 1h (one hour ago), \"yesterday 22:00\" or \
+     2026-12-20T22:00:00Z. Use before-deletion for the state just before an object was deleted \
+     [default: the most recent known state, or with --from, the state in that backup]"
+)))]
 pub(crate) struct Args {
     #[command(flatten)]
     pub(super) objects: ObjectSelectorArgs,
     #[command(flatten)]
     pub(super) point: PointInTimeArgs,
-    /// With an off-site URL or a backup downloaded with its changes, include the most recent
-    /// uploaded changes
-    #[arg(long, requires = "from", conflicts_with_all = ["at", "at_revision"])]
+    /// With --from, include the changes recorded after that backup
+    #[arg(long, conflicts_with_all = ["at", "at_revision"])]
     newest: bool,
     #[command(flatten)]
     pub(super) show: ObjectOutputArgs,
@@ -52,31 +52,28 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let changes = args.point.changes(Changes::from_flags(None, args.newest))?;
     if args.raw.raw {
-        return get_raw(&args, changes);
+        return get_raw(&args);
     }
-    let (history, _download) = args.source.open(changes)?;
-    if history.repository().is_none() && args.point.at.is_some() {
-        return Err(QueryError::TimeInSnapshot.into());
-    }
-    // A relative time is evaluated again afterward, so that it includes the changes just recorded.
-    history.catch_up(args.point.point_in_time()?.time());
+    let opened = args
+        .source
+        .request()
+        .open_state(args.point.parse_for_objects(args.newest)?)?;
     let query = GetQuery {
         objects: args.objects.to_selector(DEFAULT_NAMESPACE),
-        at: match changes {
-            Changes::Until(RecoveryTarget::Time(time)) if args.source.from.is_some() => {
-                PointInTime::Time(time)
-            }
-            _ => args.point.point_in_time()?,
-        },
+        at: opened.at,
     };
-    object_output::objects(&history, &query, args.show, args.objects.is_single_object())
+    object_output::objects(
+        &opened.history,
+        &query,
+        args.show,
+        args.objects.is_single_object(),
+    )
 }
 
-fn get_raw(args: &Args, changes: Changes) -> anyhow::Result<u8> {
+fn get_raw(args: &Args) -> anyhow::Result<u8> {
     let keys = &key_range(&args.objects.what, args.raw.prefix)?;
-    let (input, format) = (&args.source, &args.show.output);
+    let format = &args.show.output;
     ensure!(
         matches!(
             format,
@@ -84,12 +81,13 @@ fn get_raw(args: &Args, changes: Changes) -> anyhow::Result<u8> {
         ),
         "with --raw, --output must be table, name or json"
     );
-    let from = input
-        .from
-        .as_deref()
-        .map(|from| (from, &input.source, changes));
-    let point = parse_point_in_time(&args.point)?;
-    let (state, _download) = open_key_state(keys, point, input.backup_dir(), from)?;
+    let request = args.source.request();
+    if request.options.encryption_config.is_some() || request.options.etcd_prefix.is_some() {
+        output::note("warning: --encryption-config and --etcd-prefix have no effect on raw keys");
+    }
+    let opened = request.open_state(args.point.parse(args.newest)?)?;
+    let state = PastKeyspace::open(&opened.history, keys, opened.at)?;
+    state.warn(&object_output::warning_printer());
     let (mut array, mut count) = (output::JsonArray::default(), 0u64);
     let uncertain = state.each(keys, &mut |entry| {
         count += 1;

@@ -8,6 +8,7 @@ use crate::cli::flags::kubectl_connection::ClusterArgs;
 use crate::cli::process_setup::runtime;
 use crate::commands::objects::selector_args::{ObjectSelectorArgs, parse_optional_time};
 use kube::Client;
+use queries::PointInTime;
 use queries::remote::{BackupServerClient, RemoteHistory};
 use queries::{ClusterHistory, DiffQuery, GetQuery};
 use tokio::runtime::Runtime;
@@ -138,8 +139,7 @@ fn require_local_source(flag: clap::Arg) -> clap::Arg {
             .group("local")
             .default_value(None)
             .conflicts_with("node"),
-        "newest" => flag.conflicts_with("node"),
-        "encryption-config" | "etcd-prefix" | "offsite-key" | "raw" => {
+        "newest" | "encryption-config" | "etcd-prefix" | "offsite-key" | "raw" => {
             flag.requires("local").conflicts_with("node")
         }
         _ => flag,
@@ -169,11 +169,15 @@ pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
         os::process::raise_open_files_limit();
         return get::run(args);
     }
+    let at = args
+        .point
+        .parse_for_objects(false)?
+        .unwrap_or(PointInTime::Newest);
     let runtime = runtime()?;
     let (history, namespace) = nodes.history(&runtime)?;
     let query = GetQuery {
         objects: args.objects.to_selector(&namespace),
-        at: args.point.point_in_time()?,
+        at,
     };
     object_output::objects(&history, &query, args.show, args.objects.is_single_object())
 }

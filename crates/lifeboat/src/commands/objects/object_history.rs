@@ -3,7 +3,6 @@
 use super::history_output::{self, HistoryFormat};
 use super::object_output::warning_printer;
 use super::raw_keys::{RawArgs, base64, escape_bytes, key_range};
-use crate::cli::backup_source::Changes;
 use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::{
     DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_optional_time,
@@ -71,9 +70,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return print_key_history(&args);
     }
     let query = flags.query(selector.to_selector(DEFAULT_NAMESPACE))?;
-    let changes = Changes::Since(query.since.unwrap_or(Timestamp::MIN));
-    let (history, _download) = args.source.open(changes)?;
-    history_output::print(flags.output, flags.patch, |sink| history.log(&query, sink))
+    let opened = args
+        .source
+        .request()
+        .open_changes(query.since.unwrap_or(Timestamp::MIN))?;
+    history_output::print(flags.output, flags.patch, |sink| {
+        opened.history.log(&query, sink)
+    })
 }
 
 impl LogArgs {
@@ -94,8 +97,11 @@ fn print_key_history(args: &Args) -> anyhow::Result<u8> {
     let flags = &args.log;
     let since = parse_optional_time(flags.since.as_deref())?.unwrap_or(Timestamp::MIN);
     let keys = key_range(&args.objects.what, args.raw.prefix)?;
-    let (history, _download) = args.source.open(Changes::Since(since))?;
-    let repository = history.repository().ok_or(QueryError::ChangesInSnapshot)?;
+    let opened = args.source.request().open_changes(since)?;
+    let repository = opened
+        .history
+        .repository()
+        .ok_or(QueryError::ChangesInSnapshot)?;
     let mut log = KeyLog::open(
         repository.root(),
         &keys,

@@ -191,15 +191,19 @@ impl ObjectPrinter {
                 at,
                 incarnation,
                 unrecorded,
+                warnings,
                 ..
             } => {
                 self.at = at;
+                for warning in warnings {
+                    output::note(&output::one_line(&warning));
+                }
                 if let Some(cause) = unrecorded {
                     output::note(&earlier_state_warning(&cause));
                 }
                 if let Some(incarnation) = incarnation {
                     output::note(&format!(
-                        "showing data from before etcd was reset or restored ({})",
+                        "warning: showing data from before etcd was reset or restored ({})",
                         output::one_line(&incarnation)
                     ));
                 }

@@ -1,22 +1,26 @@
 //! Implements `etcd-lifeboat restore-keys`.
 
-use super::raw_keys::{
-    describe_key_range, escape_bytes, key_range, open_key_state, parse_point_in_time,
-};
-use crate::cli::backup_source::{Changes, SourceArgs};
+use super::object_output::warning_printer;
+use super::raw_keys::{describe_key_range, escape_bytes, key_range};
+use crate::cli::backup_source::SourceArgs;
 use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
+use crate::cli::flags::point_in_time::PointInTimeArgs;
+use crate::cli::history_source::{HistoryRequest, OpenHistory};
 use crate::cli::output;
 use crate::cli::process_setup::runtime;
 use crate::cli::prompt::Confirmation;
-use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{Context, ensure};
 use disk::scratch_file::ScratchDir;
 use etcd_client::MemberClient;
 use etcd_file::external_sort::ExternalSorter;
 use kubernetes_objects::object_selection::{DEFAULT_KEY_ROOTS, infer_root};
 use policy::metadata::{ON_DEMAND, Trigger};
+use queries::local::{LocalHistory, LocalHistoryOptions};
+use queries::raw_keys::{KeyRange, PastKeyspace};
+use queries::{PointInTime, QueryWarning};
 use repository::directory::DEFAULT_ROOT;
+use restore::BackupSource;
 use state_view::PastKeyValue;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -50,7 +54,7 @@ pub(crate) struct Args {
     point: PointInTimeArgs,
     /// Restore from this source: a backup name, `latest`, a snapshot file, or an off-site URL
     #[arg(long, value_name = "SOURCE")]
-    from: Option<OsString>,
+    from: Option<BackupSource>,
     /// Also overwrite the values of existing keys
     #[arg(long)]
     overwrite: bool,
@@ -107,17 +111,16 @@ impl KeyAction {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let node = args.node.options().map_err(usage_error)?;
     let keys = key_range(&[&args.name], args.prefix)?;
-    let changes = args.point.changes(Changes::None)?;
-    let from = args
-        .from
-        .as_deref()
-        .map(|from| (from, &args.download, changes));
-    let (state, _download) = open_key_state(
-        &keys,
-        parse_point_in_time(&args.point)?,
-        &args.backup_path,
-        from,
-    )?;
+    let request = HistoryRequest {
+        from: args.from.as_ref(),
+        root: &args.backup_path,
+        download: &args.download,
+        options: LocalHistoryOptions::default(),
+        warn: warning_printer(),
+    };
+    let opened = request.open_state(args.point.parse(false)?)?;
+    let state = requested_state(&opened, &keys)?;
+    state.warn(&warning_printer());
     let connection = node
         .backup_settings(ON_DEMAND, Trigger::Command)?
         .main
@@ -152,8 +155,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
         Ok(())
     })?;
-    if let Some(warning) = uncertain {
-        output::note(&format!("warning: {warning}"));
+    match uncertain {
+        None => {}
+        Some(warning @ QueryWarning::UnloggedKeys(_)) => {
+            output::note(&format!("warning: {warning}"))
+        }
+        Some(problem) => anyhow::bail!("no changes were made: {problem}"),
     }
     let (selected, at) = (describe_key_range(&keys), state.describe());
     ensure!(!counts.is_empty(), "no key {selected} found in {at}");
@@ -196,6 +203,22 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
     output::print(&format!("Keys restored: {done} of {planned}.\n"));
     Ok(exit_code::success_if(done == planned))
+}
+
+/// Opens exactly the requested state. A query settles for the closest one, so in that case the
+/// resolver decides, and names the nearest recovery points if it has none either.
+fn requested_state(opened: &OpenHistory, keys: &KeyRange) -> anyhow::Result<PastKeyspace> {
+    if let Ok(state) = PastKeyspace::open(&opened.history, keys, opened.at)
+        && state.is_requested_state()
+    {
+        return Ok(state);
+    }
+    let history = LocalHistory::from_resolved(
+        opened.source.resolve()?,
+        LocalHistoryOptions::default(),
+        warning_printer(),
+    );
+    Ok(PastKeyspace::open(&history, keys, PointInTime::Newest)?)
 }
 
 fn plan_text(

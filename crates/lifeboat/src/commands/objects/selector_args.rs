@@ -1,17 +1,17 @@
-//! Defines the flags that select objects (as in `kubectl get`), a point in time and a source.
+//! Defines the flags that select objects (as in `kubectl get`) and their source.
 
 use super::object_output::warning_printer;
-use crate::cli::backup_source::{Changes, ResolvedSource, SourceArgs};
-use jiff::{Timestamp, Zoned};
+use crate::cli::backup_source::SourceArgs;
+use crate::cli::flags::point_in_time::parse_time_flag;
+use crate::cli::history_source::HistoryRequest;
+use jiff::Timestamp;
 use kubernetes_objects::LabelSelector;
 use kubernetes_objects::object_selection::parse_resource_args;
-use policy::time_parser::parse_time;
-use queries::local::{LocalHistory, LocalHistoryOptions};
-use queries::{BEFORE_DELETION, ObjectSelector, PointInTime};
-use repository::directory::{DEFAULT_ROOT, Repository};
-use restore::RecoveryTarget;
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use queries::ObjectSelector;
+use queries::local::LocalHistoryOptions;
+use repository::directory::DEFAULT_ROOT;
+use restore::BackupSource;
+use std::path::PathBuf;
 
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
@@ -49,44 +49,8 @@ impl ObjectSelectorArgs {
     }
 }
 
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct PointInTimeArgs {
-    /// Point in time to read from. Accepts values such as 1h (one hour ago), yesterday, "yesterday
-    /// 22:00", "2026-12-20 22:00" or 2026-12-20T22:00:00Z. Use before-deletion for the state just
-    /// before an object was deleted [default: the most recent known state, or with --from, the state
-    /// in that backup]
-    #[arg(long, value_name = "WHEN")]
-    pub(crate) at: Option<String>,
-    /// Point in time, given as an etcd revision
-    #[arg(long, value_name = "N", conflicts_with = "at")]
-    pub(crate) at_revision: Option<i64>,
-}
-
-impl PointInTimeArgs {
-    /// Returns the changes that an off-site source has to provide.
-    pub(super) fn changes(&self, default: Changes) -> anyhow::Result<Changes> {
-        Ok(match self.point_in_time()? {
-            PointInTime::BeforeDeletion => Changes::Since(Timestamp::MIN),
-            PointInTime::Time(time) => Changes::Until(RecoveryTarget::Time(time)),
-            PointInTime::Revision(revision) => Changes::Until(RecoveryTarget::Revision(revision)),
-            PointInTime::Newest => default,
-        })
-    }
-
-    pub(crate) fn point_in_time(&self) -> anyhow::Result<PointInTime> {
-        Ok(match (self.at.as_deref(), self.at_revision) {
-            (Some(BEFORE_DELETION), _) => PointInTime::BeforeDeletion,
-            (Some(text), _) => PointInTime::Time(parse_time(text, &Zoned::now())?),
-            (None, Some(revision)) => PointInTime::Revision(revision),
-            (None, None) => PointInTime::Newest,
-        })
-    }
-}
-
 pub(super) fn parse_optional_time(text: Option<&str>) -> anyhow::Result<Option<Timestamp>> {
-    Ok(text
-        .map(|text| parse_time(text, &Zoned::now()))
-        .transpose()?)
+    text.map(parse_time_flag).transpose()
 }
 
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -110,10 +74,9 @@ impl EtcdPrefixArgs {
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct HistorySourceArgs {
     /// Read from a single backup or snapshot. Accepts a backup name or path, `latest`, any etcd
-    /// snapshot file, or an off-site URL. Only a URL or a backup that was downloaded with its
-    /// changes provides other points in time
+    /// snapshot file, or an off-site URL. Without a point in time, reads the backup as it is
     #[arg(long, value_name = "SOURCE")]
-    pub(crate) from: Option<OsString>,
+    pub(crate) from: Option<BackupSource>,
     /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: Option<PathBuf>,
@@ -134,32 +97,16 @@ impl HistorySourceArgs {
         self.from.is_some() || self.backup_path.is_some()
     }
 
-    pub(super) fn backup_dir(&self) -> &Path {
-        self.backup_path.as_deref().unwrap_or(DEFAULT_ROOT.as_ref())
-    }
-
-    /// Opens the history. A downloaded backup is removed when the returned `ResolvedSource` is dropped.
-    pub(super) fn open(
-        &self,
-        changes: Changes,
-    ) -> anyhow::Result<(LocalHistory, Option<ResolvedSource>)> {
-        let options = LocalHistoryOptions {
-            encryption_config: self.encryption_config.clone(),
-            ..self.prefix.options()
-        };
-        let root = self.backup_dir();
-        let Some(from) = &self.from else {
-            let repository = Repository::open_as_owner(root)?;
-            let history = LocalHistory::from_directory(repository, options, warning_printer());
-            return Ok((history, None));
-        };
-        let (source, dir) = self.source.resolve_history(from, root, changes)?;
-        source.explain_latest();
-        let (path, warn) = (source.selected.path.clone(), warning_printer());
-        let history = match dir {
-            Some(dir) => LocalHistory::from_directory(Repository::open(&dir)?, options, warn),
-            None => LocalHistory::from_snapshot(path, options, warn),
-        };
-        Ok((history, Some(source)))
+    pub(super) fn request(&self) -> HistoryRequest<'_> {
+        HistoryRequest {
+            from: self.from.as_ref(),
+            root: self.backup_path.as_deref().unwrap_or(DEFAULT_ROOT.as_ref()),
+            download: &self.source,
+            options: LocalHistoryOptions {
+                encryption_config: self.encryption_config.clone(),
+                ..self.prefix.options()
+            },
+            warn: warning_printer(),
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Implements `etcd-lifeboat upgrade-check`, which finds blockers for the next upgrade.
 
 use super::object_output::warning_printer;
-use crate::cli::backup_source::Changes;
 use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
 use crate::commands::objects::selector_args::HistorySourceArgs;
@@ -58,7 +57,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let (history, _download) = args.source.open(Changes::None)?;
+    let opened = args.source.request().open_state(None)?;
+    let history = &opened.history;
     print(history.upgrade_check(args.to.to)?, args.output)
 }
 

@@ -16,6 +16,7 @@ use offsite::select::downloader::{DownloadOptions, DownloadedBackup};
 use offsite::select::{backup_url::split_lineage, changes::DownloadedChanges};
 use policy::time_parser::parse_time;
 use repository::directory::Repository;
+use repository::timeline::PointInTime;
 use repository::verify::snapshot::{VerifyLevel, VerifyOptions, verify};
 use restore::LATEST;
 use std::path::{Path, PathBuf};
@@ -105,7 +106,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let mut outcome = DownloadedChanges::default();
     let wanted = args.newest.then_some(WantedChanges::Until(None));
-    let changes = Some((wanted, &mut outcome));
+    let changes = (wanted, &mut outcome);
     let (path, report) = match download(&args.name, &request, &*store, &options, changes) {
         Ok(DownloadedBackup { path, report, .. }) => {
             hold_downloaded_backup(&args.to, &path);
@@ -128,8 +129,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         },
     };
     output::print(&format_report(&path.display().to_string(), &report));
+    if let Some(omitted) = outcome.omitted {
+        output::note(&omitted.caveat().to_string());
+    }
     if let Some(last) = accept_newest(outcome)? {
-        let flag = restore::RecoveryTarget::Revision(last).flag();
+        let flag = PointInTime::Revision(last).flag();
         output::note(&format!("to include the changes, restore with {flag}"));
     }
     Ok(exit_code::success_if(report.ok))

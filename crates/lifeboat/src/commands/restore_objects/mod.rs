@@ -4,20 +4,28 @@ mod args;
 mod field_diff;
 mod plan_output;
 
+use crate::cli::flags::point_in_time::PointInTimeArgs;
 use crate::cli::process_setup::runtime;
 use crate::cli::{exit_code, output};
-use crate::commands::objects::selector_args::PointInTimeArgs;
 pub(crate) use args::Args;
 use args::OverwriteMode;
 use object_restore::cluster::{self, DynamicClient, RestoreRequest, ServerHistory};
 use object_restore::plan::{ObjectAction, ObjectRestoreOptions};
 use object_restore::requested_objects::named_volumes;
 use plan_output::print_event;
+use queries::PointInTime;
 use std::path::Path;
 
 const NOT_APPLIED: &str = "No changes were made. Run again with --yes to apply this plan.";
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    let point = PointInTimeArgs {
+        at: args.at_revision.is_none().then(|| args.at.clone()),
+        at_revision: args.at_revision,
+    };
+    let at = point
+        .parse_for_objects(false)?
+        .unwrap_or(PointInTime::BeforeDeletion);
     runtime()?.block_on(async {
         let (config, client) = args.nodes.cluster.config_and_client().await?;
         let address = config.cluster_url.to_string();
@@ -27,23 +35,19 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         };
         match &args.undo {
             Some(file) => undo(&args, api, history, &address, file.as_deref()).await,
-            None => restore(&args, api, history, &address, &config.default_namespace).await,
+            None => restore(&args, at, api, history, &address, &config.default_namespace).await,
         }
     })
 }
 
 async fn restore(
     args: &Args,
+    requested: PointInTime,
     api: &mut DynamicClient,
     history: &ServerHistory,
     address: &str,
     namespace: &str,
 ) -> anyhow::Result<u8> {
-    let point = PointInTimeArgs {
-        at: args.at_revision.is_none().then(|| args.at.clone()),
-        at_revision: args.at_revision,
-    };
-    let requested = point.point_in_time()?;
     let restore_options = ObjectRestoreOptions {
         overwrite: args.overwrite.is_some(),
         overwrite_all: args.overwrite == Some(OverwriteMode::All),

@@ -219,6 +219,16 @@ fn deleted_namespace_is_restored_by_one_command() {
     let gone = jiff::Zoned::now().strftime("%Y-%m-%d %H:%M:%S").to_string();
     wait_for_a_new_backup(&cluster);
 
+    // The closest earlier state is no substitute for a time that is not recorded.
+    let future = [
+        "restore",
+        "namespace/default",
+        "--at=2100-01-01",
+        "--overwrite",
+        "--yes",
+    ];
+    assert_eq!(kubectl_lifeboat(&cluster, &future).status.code(), Some(1));
+
     // `get` shows the object exactly as it was before its deletion.
     let shown = ok(
         &cluster,

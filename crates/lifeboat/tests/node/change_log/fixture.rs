@@ -43,7 +43,7 @@ impl Node {
         self.dir.path().join(name)
     }
 
-    fn url(&self) -> String {
+    pub(super) fn url(&self) -> String {
         format!("file://{}", text(&self.path("bucket")))
     }
 
@@ -82,14 +82,19 @@ impl Node {
         )
     }
 
-    /// Runs a command in the node's directory, and returns its standard output.
-    pub(super) fn run(&self, line: &str, expected_code: i32) -> String {
+    /// Runs a command in the node's directory.
+    pub(super) fn output(&self, line: &str) -> std::process::Output {
         let line = line.replace("URL", &self.url());
         let mut command = command(&line.split(' ').collect::<Vec<_>>());
         command
             .current_dir(self.dir.path())
             .env("TMPDIR", self.path("tmp"));
-        let output = command.output().unwrap();
+        command.output().unwrap()
+    }
+
+    /// Returns the standard output of a command.
+    pub(super) fn run(&self, line: &str, expected_code: i32) -> String {
+        let output = self.output(line);
         assert_eq!(
             output.status.code(),
             Some(expected_code),

@@ -1,6 +1,7 @@
 //! Tests the backup server's change log against a real etcd.
 
 mod fixture;
+mod omitted_changes;
 mod unrecorded;
 mod unscheduled_backups;
 mod verification;

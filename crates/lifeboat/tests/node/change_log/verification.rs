@@ -135,6 +135,14 @@ fn a_log_that_disagrees_with_a_backup_is_reported_and_not_used(
     );
     let then = ["get", "", "--prefix", "--rev", &revision];
     assert_eq!(restored.etcdctl_ok(&all), node.etcd.etcdctl_ok(&then));
+    // The wrong changes had been uploaded. Correct ones may have been uploaded since.
+    let line = format!(
+        "restore URL {point} --offsite-key=private --backup-dir=none --to-snapshot=then.db"
+    );
+    if node.output(&line).status.success() {
+        let (restored, _) = start_restored(&binaries, text(&node.path("then.db")), &[]);
+        assert_eq!(restored.etcdctl_ok(&all), node.etcd.etcdctl_ok(&then));
+    }
 }
 
 #[test]

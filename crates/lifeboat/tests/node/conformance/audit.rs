@@ -218,6 +218,10 @@ impl<'a> Audit<'a> {
             }
             let request = &Request {
                 command: Command::Restore,
+                source: match oracle.request.source {
+                    Source::Directory => Source::Latest,
+                    source => source,
+                },
                 point,
                 ..oracle.request.clone()
             };

@@ -128,7 +128,7 @@ impl<'a> Runner<'a> {
             Command::GetRaw => self.get_raw(request),
             Command::Diff => self.diff(truth, request),
             Command::DiffRaw => self.diff_raw(truth, request, near),
-            Command::Ui => self.ui(request),
+            Command::Ui => self.ui(truth, request),
         }
     }
 
@@ -321,9 +321,28 @@ impl<'a> Runner<'a> {
         outcome
     }
 
-    fn ui(&self, request: &Request) -> Outcome {
+    /// A UI session holds one off-site history, which the user selects by naming a backup.
+    fn url_of_history(&self, truth: &Truth, request: &Request) -> Option<String> {
+        if request.source != Source::Url
+            || truth.histories.len() == 1
+            || request.point == Point::Newest
+        {
+            return None;
+        }
+        let selection = self.selection(request, "");
+        let plan = self.execute(format!(
+            "restore {selection} --dry-run -ojson --data-dir=scratch/out"
+        ));
+        Some(
+            self.source(request)?
+                .replacen(&self.site.url(), plan.json["url"].as_str()?, 1),
+        )
+    }
+
+    fn ui(&self, truth: &Truth, request: &Request) -> Outcome {
         let directory = format!("{}/backups", self.site.root());
-        let arguments = format!("ui {}", self.source(request).unwrap_or(directory));
+        let source = self.url_of_history(truth, request).or(self.source(request));
+        let arguments = format!("ui {}", source.unwrap_or(directory));
         let key = format!("{CONFIG_MAPS}{COUNTER}");
         let path = match request.point {
             Point::Time(time) => format!("/object?key={key}&at={time}"),

@@ -2,7 +2,7 @@
 
 use super::commands::{Outcome, View, view_of};
 use super::expectation::{Expectation, Oracle};
-use super::request::{Command, Point, Source};
+use super::request::{Command, Point};
 use super::truth::{Data, State};
 
 #[derive(Debug, PartialEq)]
@@ -120,10 +120,6 @@ impl<'a> Check<'a> {
             request.snapshot.is_none() && matches!(request.point, Point::None | Point::Newest);
         let is_previous = last.history != self.oracle.truth.current().history;
         let omits_changes = request.is_for_backup()
-            && matches!(
-                request.source,
-                Source::Latest | Source::Url | Source::Download
-            )
             && self.outcome.restored.is_some()
             && self.oracle.has_changes_after(last);
         let mut found = violated([
@@ -209,7 +205,11 @@ impl<'a> Check<'a> {
             "authentication" | "leases" => !is_backup,
             "unlogged-keys" => !is_backup && truth.excludes_secrets,
             "unwatched-period" => self.expected.is_unwatched || self.expected.may_seem_unwatched,
-            "omitted-changes" => is_backup && truth.next_change(state).is_some(),
+            "omitted-changes" => {
+                // `--newest` omits the changes that follow a gap.
+                (is_backup || self.oracle.request.point == Point::Newest)
+                    && truth.next_change(state).is_some()
+            }
             "previous-history" => {
                 state.history != truth.current().history || self.is_reused_revision()
             }

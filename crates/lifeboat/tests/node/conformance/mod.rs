@@ -62,8 +62,9 @@ fn run_seed(seed: u64) -> Option<SeedResult> {
     })
 }
 
+/// In seeds 2 and 8, a rollback by another tool shares its past with the abandoned history.
 #[rstest]
-fn commands_return_the_requested_point_or_fail(#[values(0, 2, 5)] seed: u64) {
+fn commands_return_the_requested_point_or_fail(#[values(0, 2, 8)] seed: u64) {
     assert!(run_seed(seed).is_none_or(|result| result.has_passed));
 }
 

@@ -181,7 +181,7 @@ impl Point {
     pub(super) fn named_in(message: &str) -> Vec<Point> {
         let parse = |rest: &str| {
             let (flag, rest) = rest.split_once([' ', '='])?;
-            let value = rest.split_whitespace().next()?;
+            let value = rest.split([' ', '\n', '"']).next()?;
             let value = value.trim_matches(|char: char| !char.is_ascii_alphanumeric());
             match flag {
                 "" => value.parse().ok().map(Point::Time),

@@ -5,7 +5,8 @@ use crate::support::node::restore::{read_log_of, restored, revision};
 use crate::support::node::{backup_once, names, text, told};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
-use state_view::{ChangeHistory, KeyScope, RequestedPoint, StateUncertainty, StateView};
+use repository::timeline::PointInTime;
+use state_view::{ChangeHistory, KeyScope, StateUncertainty, StateView};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -97,7 +98,7 @@ fn at(repository: &Path, revision: i64, key: Option<&str>) -> (Vec<String>, Stat
         found.push(format!("{name}={}", String::from_utf8_lossy(one.value)));
         ControlFlow::Continue(())
     };
-    let when = RequestedPoint::Revision(revision);
+    let when = PointInTime::Revision(revision);
     let prefixes = [ALL.as_bytes().to_vec()];
     let unsure = match key {
         Some(key) => {
@@ -154,7 +155,7 @@ fn revision_before_the_retained_history_has_no_time() {
     let repository = Repository::open(&story.repository()).unwrap();
     let time_of = |revision| {
         let scope = KeyScope::Key(LOST.as_bytes());
-        let view = StateView::open(&repository, RequestedPoint::Revision(revision), scope);
+        let view = StateView::open(&repository, PointInTime::Revision(revision), scope);
         view.unwrap().at
     };
     assert!(time_of(story.moment).is_some());
@@ -278,8 +279,7 @@ fn what_is_asked_while_a_backup_is_removed_is_answered_by_another_one() {
                 std::thread::sleep(Duration::from_micros(round as u64 * 20));
                 std::fs::rename(root.join(name), copies.join("removed")).unwrap();
             });
-            let past =
-                StateView::open(&repository, RequestedPoint::Newest, KeyScope::Prefixes(&[]));
+            let past = StateView::open(&repository, PointInTime::Newest, KeyScope::Prefixes(&[]));
             assert!(past.is_ok(), "{}", past.err().unwrap());
         });
         std::fs::remove_dir_all(copies.join("removed")).unwrap();

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_default;
-use test_support::etcd_server::TestEtcd;
+use test_support::etcd_server::{PreparedMember, TestEtcd};
 
 #[test]
 fn a_revision_that_exists_twice_after_a_restore_is_not_guessed() {
@@ -29,7 +29,15 @@ fn a_revision_that_exists_twice_after_a_restore_is_not_guessed() {
     put(&first, "lost");
     read_log(dir.path(), &first.snapshot("first.db", &[]), 5);
     // Restore without a revision bump, as other tools do, so that revisions are reused.
-    let (second, _) = start_restored(&binaries, text(&base), &[]);
+    let member = PreparedMember::new(&binaries);
+    let restore = Command::new(binaries.etcdutl.as_ref().unwrap_or(&binaries.etcdctl))
+        .args(["snapshot", "restore", text(&base), "--data-dir"])
+        .arg(member.data_dir())
+        .args(member.flags())
+        .output()
+        .unwrap();
+    assert!(restore.status.success(), "{}", told(&restore));
+    let second = PreparedMember::start(vec![member]).remove(0);
     assert_eq!(put(&second, "of the second life"), twice);
     put(&second, "newest");
     read_log(dir.path(), &second.snapshot("second.db", &[]), 10);

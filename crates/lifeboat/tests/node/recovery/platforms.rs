@@ -329,19 +329,10 @@ fn k3s_and_rke2_get_reset_commands_and_a_token_check() {
             "raised={raised} && etcdutl snapshot status \"$raised\" -w json"
         ));
         assert!(status.contains("\"revision\":1000000"), "{status}");
-        // A point-in-time restore first creates a backup at that point. Run all printed commands up
-        // to the reset.
         let said = edge.refused("latest --to-revision 2");
-        let commands = said.lines().map(str::trim);
-        let wanted = ["install -d", "etcd-lifeboat restore", "cp ", "raised="];
-        let commands: Vec<_> = commands
-            .filter(|line| wanted.iter().any(|begin| line.starts_with(begin)))
-            .collect();
-        assert_eq!(commands.len(), wanted.len(), "{said}");
-        assert!(commands[3].contains("restore /root/etcd-then "), "{said}");
+        let raised = said.lines().find(|line| line.contains("raised=")).unwrap();
         edge.ok(&format!(
-            "rm /root/snapshot-* && {} && etcdutl snapshot status \"$raised\"",
-            commands.join(" && ")
+            "rm /root/snapshot-* && {raised} && etcdutl snapshot status \"$raised\""
         ));
 
         edge.ok(&format!("printf other > {token}"));
@@ -388,7 +379,7 @@ fn openshift_gets_its_restore_script_unless_pacemaker_is_used() {
     ));
     let name = edge.ok(&format!("ls {BACKUPS}"));
     let name = name.trim();
-    let command = format!("cluster-restore.sh {BACKUPS}/{name}");
+    let command = format!("etcd-lifeboat restore {BACKUPS}/{name} --replaces-cluster");
     // With quorum, the newest backup has the same bad data as the cluster.
     let said = edge.refused("latest");
     assert!(
@@ -413,15 +404,35 @@ fn openshift_gets_its_restore_script_unless_pacemaker_is_used() {
     let printed = printed.expect("the script").as_bytes();
     edge.machine.write("/root/printed", printed);
     let run = edge.ok("PATH=$PATH:/usr/local/bin timeout 20 bash /root/printed");
-    assert_eq!(run.trim(), format!("ended {BACKUPS}/{name}"));
-    let said = edge.refused("latest --to 1h");
-    let of_script = said
-        .lines()
-        .find(|line| line.contains("cluster-restore.sh"));
-    assert!(of_script.unwrap().ends_with("/root/etcd-then"), "{said}");
+    let prepare = said.lines().map(str::trim).filter(|line| {
+        ["install -d", "etcd-lifeboat restore", "cp "]
+            .iter()
+            .any(|start| line.starts_with(start))
+    });
+    edge.ok(&prepare.collect::<Vec<_>>().join(" && "));
+    let dir = run.trim().strip_prefix("ended ").unwrap();
+    edge.ok(&format!(
+        "etcdutl snapshot status {dir}/snapshot*.db && ls {dir}/static_kuberesources_*.tar.gz"
+    ));
+    // A second attempt cannot pick up these files, and an unavailable point gets no steps.
+    assert!(!edge.refused("latest").contains(dir));
+    assert!(
+        !edge
+            .refused("latest --to 1h")
+            .contains("cluster-restore.sh")
+    );
     // Simulate the state after the first step.
     edge.ok("mv /etc/kubernetes/manifests/etcd-pod.yaml /root/ && rm /usr/local/bin/*.sh");
     assert!(edge.refused("latest").contains(&command));
+    // A corrupt backup does not hide the steps.
+    edge.ok(&format!(
+        "dd if=/dev/zero of={BACKUPS}/{name}/snapshot_{name}.db bs=8192 count=1 conv=notrunc"
+    ));
+    let said = edge.refused("--newest");
+    assert!(
+        said.contains("cluster-restore.sh") && !said.contains(&command),
+        "{said}"
+    );
     edge.machine.write("/etc/corosync/corosync.conf", b"");
     let said = edge.refused("latest");
     assert!(

@@ -86,9 +86,13 @@ pub(super) fn random_history(seed: u64) -> (Setup, Vec<Event>) {
         old_version: below(5) == 0,
     };
     let mut events = vec![Write(20)];
+    // A separate generator keeps the other events of each seed unchanged.
+    let mut origins = Random::new(!seed);
     for step in 0..12 {
         if seed % 2 == 1 && step % 3 == 0 {
-            events.push(RecordOrigins([Some(true), Some(false), None][below(3)]));
+            events.push(RecordOrigins(
+                [Some(true), Some(false), None][origins.below(3) as usize],
+            ));
         }
         let (node, one, other) = (below(3), below(2) == 0, below(2) == 0);
         let restore = Restore {

@@ -138,6 +138,15 @@ impl Checker {
                 .any(|own| has_ended(first_upload(destination, own).at))
             {
                 self.count("undecidable: a clone that stopped before the other began to upload");
+            } else if destination.uploads.iter().any(|own| {
+                own.state
+                    .restored_at
+                    .is_some_and(|at| at <= since.min(other.state.live_at))
+                    && other.state.live_at <= first_upload(destination, own).at
+            }) {
+                // An origin record has no time, because the members could not agree on one.
+                // The commands name the replaced history and its last revision instead.
+                self.count("undecidable: writes between a restore and its first upload");
             } else {
                 self.excuse(destination, &offered, other, property)?;
             }

@@ -115,6 +115,7 @@ impl Node {
             keep: self.keep,
             signer: &ManifestSigner::load_or_create(&states).unwrap(),
             logbook: String::new(),
+            withdrawn: Vec::new(),
             only_if_lost: false,
         };
         upload_backup(backup, store, &states, &settings, now, &NoopMonitor)

@@ -14,8 +14,9 @@ use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
 use kubernetes_objects::diff_fields;
 use kubernetes_objects::object_selection::ObjectSelection;
+use repository::timeline::PointInTime;
 use serde_json::Value;
-use state_view::{KeyScope, RequestedPoint, StateUncertainty, StateViewError};
+use state_view::{KeyScope, StateUncertainty, StateViewError};
 use std::ops::ControlFlow;
 
 const MAX_FIELDS: usize = 8;
@@ -27,7 +28,7 @@ pub(super) fn names(
     reply: &mut dyn FnMut(BrowseReply),
 ) -> Result<()> {
     let prefixes = selection.prefixes();
-    let state = source.state_at(RequestedPoint::Newest, KeyScope::Prefixes(&prefixes))?;
+    let state = source.state_at(PointInTime::Newest, KeyScope::Prefixes(&prefixes))?;
     let select = |key: &[u8]| {
         selection
             .selects(key)
@@ -123,11 +124,8 @@ fn query_state(
     key: &[u8],
     at: Option<Timestamp>,
 ) -> Result<(Version, Option<i64>)> {
-    if at.is_some() && source.repository().is_none() {
-        return Err(QueryError::TimeInSnapshot);
-    }
     let state = source.state_at(
-        at.map_or(RequestedPoint::Newest, RequestedPoint::Time),
+        at.map_or(PointInTime::Newest, PointInTime::Time),
         KeyScope::Key(key),
     )?;
     let (mut version, mut written) = (Version::default(), None);
@@ -151,6 +149,7 @@ fn query_state(
     version.problem = problems
         .into_iter()
         .flatten()
+        .chain(state.caveats.iter().map(ToString::to_string))
         .reduce(|all, next| format!("{all}; {next}"));
     Ok((version, written))
 }

@@ -11,7 +11,8 @@ use crate::query::ObjectSelector;
 use jiff::Timestamp;
 use kubernetes_objects::object_selection::{ALL, ObjectSelection};
 use repository::change_log::{ChangeLog, ChangeLogSyncOutcome, SYNC_TIMEOUT};
-use state_view::{RequestedPoint, StateViewError};
+use repository::timeline::PointInTime;
+use state_view::StateViewError;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant};
@@ -199,7 +200,7 @@ impl LocalSession {
             namespace: None,
             selector: None,
         };
-        self.source.selection(&all, RequestedPoint::Newest)
+        self.source.selection(&all, PointInTime::Newest)
     }
 
     fn poll_sync(&mut self) -> Result<Option<SyncResult>> {

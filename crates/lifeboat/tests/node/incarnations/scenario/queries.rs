@@ -222,11 +222,7 @@ impl ClusterScenario {
         let window = window.map_or("", |(_, rest)| rest.split_once(". To restore").unwrap().0);
         let spans = window.split(" to ").skip(1);
         let ends: Vec<Timestamp> = spans
-            .map(|end| {
-                format!("{}T{}:00Z", &end[..10], &end[11..16])
-                    .parse()
-                    .unwrap()
-            })
+            .map(|end| format!("{}T{}Z", &end[..10], &end[11..19]).parse().unwrap())
             .collect();
         for end in ends {
             let right: Vec<_> = self.truth.at(end).into_iter().cloned().collect();

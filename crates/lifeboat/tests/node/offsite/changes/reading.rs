@@ -151,7 +151,6 @@ fn every_command_reaches_the_newest_change_or_a_point_in_time() {
         "{output}"
     );
     site.run(&format!("restore URL --at-revision {}", newest + 1), 1);
-    site.run("restore latest --newest", 2);
 
     // A renamed download works. Beyond its end or with corrupt changes, nothing is restored.
     let renamed = site.path("incident");
@@ -224,6 +223,7 @@ fn no_restore_crosses_a_lost_corrupt_or_substituted_object() {
             .contains("gap")
         );
         assert!(site.run("offsite verify URL", 1).contains("FAILED"));
+        site.run("verify URL", 1);
         assert!(
             site.run("history --raw key --from URL", 0)
                 .contains("warning")
@@ -324,4 +324,22 @@ fn changes_that_were_rolled_back_are_not_mixed_with_their_replacements() {
             .contains("abandoned\n")
     );
     site.run(&format!("get --raw key --from URL --at {unrecorded:.0}"), 1);
+}
+
+#[test]
+fn a_replaced_history_that_keeps_uploading_changes_stays_current() {
+    let Some(site) = Site::new() else { return };
+    let parent = site.start_etcd();
+    let server = site.serve(&parent, "n1", &FAST, |_| ());
+    settle(&server);
+    a_quiet_second();
+    let child = site.restore("URL --replaces-cluster --bump-revision auto");
+    child.client().put(b"key", b"restored");
+    settle(&site.serve(&child, "n2", &FAST, |_| ()));
+    site.assert_restores("URL --newest", &child, revision(&child));
+    a_quiet_second();
+    let last = parent.client().put(b"key", b"still in production");
+    settle(&server);
+    site.run("restore URL --newest", 1);
+    site.assert_restores("URL#n1 --newest", &parent, last);
 }

@@ -11,7 +11,7 @@ use offsite::catalog::resolve::{BackupRequest, Resolution};
 use offsite::changes::retention::prunable_bundles;
 use offsite::changes::selection::HistoryChanges;
 use offsite::format::{BundleKind, ChangeBundle};
-use restore::RecoveryTarget;
+use repository::timeline::PointInTime;
 
 #[derive(Debug)]
 struct Restored {
@@ -53,7 +53,7 @@ impl Cluster {
                 .iter_mut()
                 .for_each(|own| own.is_usable = origin != state.branch || is_running(&own.bundle));
             let changes = HistoryChanges::new(&catalog, chosen, listed);
-            let mut selection = changes.select(revision, time.map(RecoveryTarget::Time));
+            let mut selection = changes.select(revision, time.map(PointInTime::Time));
             // Until its first write, a restored etcd is also a past state of the branch that it came
             // from. That branch's changes lead to a true state, but not to one of the running cluster.
             selection.bundles.retain(is_running);

@@ -1,0 +1,115 @@
+//! Checks the catalog's answer against the uploaded changes of the histories that etcd has
+//! left. The catalog lists only backups, so it cannot see that such a history has kept running,
+//! or that it had the requested revision too.
+
+use crate::catalog::Catalog;
+use crate::catalog::resolve::{BackupRequest, CatalogEntry, Resolution};
+use crate::changes::download::ChangeReader;
+use crate::select::notice::{SelectionNotice, SelectionNoticeSink};
+use crate::store::{Store, StoreError};
+use change_log::TimestampedRevision;
+use std::cmp::Reverse;
+
+/// Resolves a request, but leaves the choice to the user if a replaced history fits it too.
+pub fn resolve<'c>(
+    store: &dyn Store,
+    catalog: &'c Catalog,
+    request: &BackupRequest<'_>,
+    notify: SelectionNoticeSink<'_>,
+) -> Resolution<'c> {
+    let resolution = catalog.resolve(request);
+    let default = match (&resolution, request.name, request.not_above) {
+        (Resolution::Answer(entry), None, _) => Some(*entry),
+        (Resolution::RecentlyReplaced(choices), None, Some(_)) => choices.first().copied(),
+        _ => None,
+    };
+    let Some(default) = default else {
+        return resolution;
+    };
+    let mut bases = catalog.entries(&request.filter);
+    bases.retain(
+        |CatalogEntry {
+             history, backup, ..
+         }| {
+            let was_reset = history.is_previous() || default.history.is_previous();
+            (history.replaced_by.is_some() || was_reset && request.not_above.is_some())
+                && history.id != default.history.id
+                && catalog.current(history).id == catalog.current(default.history).id
+                && request.is_in_time(backup)
+                && request
+                    .not_above
+                    .is_none_or(|revision| backup.reached <= revision)
+        },
+    );
+    bases.sort_by_key(|entry| Reverse((entry.history.id, entry.backup.reached)));
+    bases.dedup_by_key(|entry| entry.history.id);
+    let mut others = Vec::new();
+    for base in bases {
+        let end = last_change(store, catalog, base).unwrap_or_else(|error| {
+            notify(SelectionNotice::ChangesUnknown(&error));
+            None
+        });
+        let backups = base.history.backups().map(|backup| backup.reached);
+        let reached = backups
+            .chain(end.map(|end| end.revision))
+            .max()
+            .unwrap_or_default();
+        let shared = shared_revision(default, base).or(shared_revision(base, default));
+        let fits = match request.not_above {
+            Some(revision) => revision <= reached && shared.is_none_or(|shared| shared < revision),
+            // A change is dated to the end of its second, and a backup to the start.
+            None => {
+                end.is_some_and(|end| end.at.duration_since(default.history.start()).as_secs() > 1)
+            }
+        };
+        if fits {
+            others.push(base);
+        } else if let Some(shared) = shared.filter(|shared| *shared < reached)
+            && base.history.replaced_by.is_some()
+            && !catalog.is_closed(base.history)
+        {
+            // Whether it took these writes before or after the restore is not recorded.
+            notify(SelectionNotice::Replaced {
+                shared,
+                reached,
+                parent: base.backup,
+            });
+        }
+    }
+    let origin = default
+        .node
+        .label()
+        .and_then(|label| label.restore.as_ref());
+    let was_skipped = origin
+        .zip(request.not_above)
+        .is_some_and(|(origin, revision)| {
+            origin.parent.revision < revision && revision < origin.start_revision
+        });
+    match others.as_slice() {
+        [] => resolution,
+        [only] if was_skipped => {
+            notify(SelectionNotice::RevisionWasRolledBack);
+            Resolution::Answer(*only)
+        }
+        _ => {
+            others.insert(0, default);
+            Resolution::Ambiguous(others)
+        }
+    }
+}
+
+fn last_change(
+    store: &dyn Store,
+    catalog: &Catalog,
+    base: CatalogEntry<'_>,
+) -> Result<Option<TimestampedRevision>, StoreError> {
+    let reader = ChangeReader::new(store, (catalog, base), (None, None), base.backup.created)?;
+    let changes = reader.changes.select(base.backup.reached, None);
+    Ok(changes.beyond_gap.or(changes.end()))
+}
+
+/// Returns the revision of `parent` that `child` was restored to, if it was.
+fn shared_revision(child: CatalogEntry<'_>, parent: CatalogEntry<'_>) -> Option<i64> {
+    let (id, revision) = child.history.shared_past?;
+    (id == parent.history.id).then_some(revision)
+}
