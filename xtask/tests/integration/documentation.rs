@@ -171,6 +171,8 @@ fn every_released_command_is_in_the_reference() {
     let missing: Vec<_> = commands
         // Skip the root command, subcommands and the plugin's commands.
         .filter(|name| !name.is_empty() && !name.contains(' '))
+        // Only the program itself runs these.
+        .filter(|name| !["drill-worker", "ui-session"].contains(&name.as_str()))
         .filter(|name| !current.contains(&format!("etcd-lifeboat-{name}")))
         .filter(|name| !renamed.contains(name.as_str()))
         .collect();

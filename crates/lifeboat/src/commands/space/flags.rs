@@ -44,7 +44,6 @@ pub(super) struct SpaceFlags {
     pub(super) quota: Option<u64>,
 }
 
-#[cfg(feature = "kubernetes")]
 fn parse_whole_seconds(text: &str) -> anyhow::Result<u64> {
     let duration = policy::duration_parser::parse_duration_or_seconds(text)?;
     anyhow::ensure!(
@@ -54,6 +53,7 @@ fn parse_whole_seconds(text: &str) -> anyhow::Result<u64> {
     Ok(duration.as_secs())
 }
 
+#[cfg(feature = "kubernetes")]
 impl SpaceFlags {
     pub(super) fn deletions(&self) -> Result<Vec<DeletableResource>, BulkDeleteRefusal> {
         let mut all = Vec::new();

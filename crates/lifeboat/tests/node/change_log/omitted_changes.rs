@@ -83,6 +83,10 @@ fn a_second_disaster_before_the_next_backup_does_not_hide_the_first_restore() {
             .status
             .success()
     );
+    // The logbook has a resolution of one second.
+    let second = || jiff::Timestamp::now().as_second();
+    let backed_up = second();
+    wait_until("the next second", || (second() > backed_up).then_some(()));
     let [first, second] = ["first", "second"].map(|dir| {
         let flags = "--replaces-cluster --bump-revision=auto --backup-dir=backups --output=json";
         serde_json::from_str::<Value>(

@@ -1,6 +1,7 @@
 //! Tests that commands share their formats for times, durations and sizes.
 
 use crate::support::node::restore::log_backup;
+use crate::support::node::wait_until;
 use crate::support::node::{backup_once, command, lifeboat, text, told};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, offset};
@@ -27,6 +28,10 @@ fn times_durations_and_sizes_mean_what_was_typed() {
     };
     back_up(b"before");
     let (revision, at) = back_up(b"wanted");
+    // Times in the change log have a resolution of one second.
+    wait_until("the next second", || {
+        (Timestamp::now().as_second() > at.as_second()).then_some(())
+    });
     back_up(b"after");
 
     // In this zone, the hour has one digit.

@@ -177,10 +177,14 @@ impl<'a> Runner<'a> {
         let mut outcome = match request.command {
             Command::ClusterRestore | Command::PlatformSteps => {
                 let arguments = format!("cluster-restore {selection} --yes {USER_FLAG}");
+                // These machines share the node's directory, but do not replace its cluster.
+                let logbook = site.path("backups").join(repository::logbook::file::FILE);
+                let events = std::fs::read(&logbook).unwrap();
                 let output = match request.command {
                     Command::ClusterRestore => self.systemd.restore(&arguments),
                     _ => self.platform_for(request.source).follow_steps(&arguments),
                 };
+                std::fs::write(logbook, events).unwrap();
                 Outcome::new(arguments, &output)
             }
             command => {

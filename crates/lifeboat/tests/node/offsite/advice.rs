@@ -223,7 +223,13 @@ fn revision_of_a_previous_cluster_is_not_restored_implicitly() {
     }
     let (is_done, said) = restore(&stage, &stage.url(), &["--to-revision=4"]);
     let (_, error) = said.split_once("error: ").expect(&said);
-    assert!(!is_done && !error.contains(&former), "{said}");
+    assert!(!is_done && !stage.path("data").exists(), "{said}");
+    // Both clusters had that revision. The current one is offered first.
+    let first_offer = error
+        .lines()
+        .find(|line| line.contains(" restore "))
+        .expect(&said);
+    assert!(!first_offer.contains(&former), "{said}");
 }
 
 /// Adds a manifest object for node `b` to `cluster`, or by default to the existing cluster.

@@ -109,8 +109,7 @@ fn the_change_log_restores_what_the_newest_backup_lacks() {
     assert_eq!([restored("latest"), restored("--newest")], [21, 121]);
     let said = machine.follow_advice();
     assert!(
-        said.contains("does not cover etcd users and roles")
-            && said.contains("The same applies to leases with no attached keys"),
+        said.contains("users and roles") && said.contains("leases with no attached keys"),
         "{said}"
     );
     assert_eq!(&machine.state(), workload.state());

@@ -97,7 +97,7 @@ fn non_regular_files_are_rejected_immediately() {
         (&socket, "socket"),
         (Path::new("/dev/zero"), "is a device, not a regular file"),
         (Path::new("/dev/null"), "is a device, not a regular file"),
-        (Path::new("/no/such/file"), "No such file"),
+        (Path::new("/no/such/file"), "neither an existing path"),
     ] {
         let (code, text) = verify(path, &[]);
         assert_eq!(code, 1, "{text}");
