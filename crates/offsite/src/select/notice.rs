@@ -27,9 +27,7 @@ pub enum SelectionNotice<'n> {
         reached: i64,
         parent: &'n OffsiteBackup,
     },
-    #[error(
-        "warning: this revision belongs to a cluster history that a restore has since replaced"
-    )]
+    #[error("warning: this revision is from before etcd was reset or restored")]
     RevisionWasRolledBack,
     #[error("warning: another cluster history has changes up to {:.0} (revision {}). To use them instead, \
          select URL#@{lineage}", .end.at, .end.revision)]

@@ -43,17 +43,24 @@ pub fn resolve<'c>(
     );
     bases.sort_by_key(|entry| Reverse((entry.history.id, entry.backup.reached)));
     bases.dedup_by_key(|entry| entry.history.id);
-    let mut others = Vec::new();
-    for base in bases {
+    // Returns the last uploaded change after a backup, and the highest revision of its history.
+    let extent = |base: CatalogEntry<'_>| {
         let end = last_change(store, catalog, base).unwrap_or_else(|error| {
             notify(SelectionNotice::ChangesUnknown(&error));
             None
         });
         let backups = base.history.backups().map(|backup| backup.reached);
-        let reached = backups
-            .chain(end.map(|end| end.revision))
-            .max()
-            .unwrap_or_default();
+        (
+            end,
+            backups
+                .chain(end.map(|end| end.revision))
+                .max()
+                .unwrap_or_default(),
+        )
+    };
+    let mut others = Vec::new();
+    for base in bases {
+        let (end, reached) = extent(base);
         let shared = shared_revision(default, base).or(shared_revision(base, default));
         let fits = match request.not_above {
             Some(revision) => revision <= reached && shared.is_none_or(|shared| shared < revision),
@@ -76,18 +83,14 @@ pub fn resolve<'c>(
             });
         }
     }
-    let origin = default
-        .node
-        .label()
-        .and_then(|label| label.restore.as_ref());
-    let was_skipped = origin
-        .zip(request.not_above)
-        .is_some_and(|(origin, revision)| {
-            origin.parent.revision < revision && revision < origin.start_revision
-        });
+    // As on a node, a revision that only an earlier history of the same cluster has needs no choice.
+    let is_missing = |revision| !(default.backup.reached..=extent(default).1).contains(&revision);
+    let cluster = |entry: &CatalogEntry<'c>| entry.node.label().map(|label| &label.cluster);
     match others.as_slice() {
         [] => resolution,
-        [only] if was_skipped => {
+        [only]
+            if cluster(only) == cluster(&default) && request.not_above.is_some_and(is_missing) =>
+        {
             notify(SelectionNotice::RevisionWasRolledBack);
             Resolution::Answer(*only)
         }

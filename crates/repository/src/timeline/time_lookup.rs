@@ -130,10 +130,12 @@ impl Timeline {
             lookup => lookup,
         };
         // A backup's name stands for the backup, although it slightly predates the snapshot.
-        let named = self
-            .backups
-            .iter()
-            .find(|backup| (backup.named_at..=backup.at).contains(&time));
+        let named = self.backups.iter().find(|backup| {
+            (backup.named_at..=backup.at).contains(&time)
+                && [backup.named_at, backup.at]
+                    .map(Timestamp::as_second)
+                    .contains(&time.as_second())
+        });
         Ok(match (lookup, named) {
             (TimeLookup::Found(_), _) | (_, None) => lookup,
             (_, Some(backup)) => {

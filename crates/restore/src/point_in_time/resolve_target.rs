@@ -258,10 +258,7 @@ impl<'s> PointSearch<'s> {
                     .named
                     .as_ref()
                     .is_none_or(|named| named.revision != revision)
-                    && matches!(
-                        self.find_revision(revision),
-                        Err(RestoreError::AmbiguousRevision { .. })
-                    )
+                    && self.is_reused(revision)
         };
         let Some(named) = &self.named else {
             return suggest_nearest_points(
@@ -280,6 +277,21 @@ impl<'s> PointSearch<'s> {
                 }
                 format!("specify `latest` to search all backups. With this one, {nearest}")
             })
+    }
+
+    /// Returns whether several histories had this revision.
+    fn is_reused(&self, revision: i64) -> bool {
+        match self.find_revision(revision) {
+            Ok(Some(point)) => {
+                // One such caveat is about the point's own history, if that has ended.
+                let caveats = point
+                    .caveats
+                    .iter()
+                    .filter(|caveat| caveat.kind == CaveatKind::PreviousHistory);
+                caveats.count() > usize::from(point.incarnation.is_some())
+            }
+            found => matches!(found, Err(RestoreError::AmbiguousRevision { .. })),
+        }
     }
 
     fn bases_for(&self, point: &TimelinePoint) -> Vec<BaseBackup> {
