@@ -84,7 +84,8 @@ pub fn resolve<'c>(
         }
     }
     // As on a node, a revision that only an earlier history of the same cluster has needs no choice.
-    let is_missing = |revision| !(default.backup.reached..=extent(default).1).contains(&revision);
+    let is_missing =
+        |revision| revision < first_own_revision(default) || revision > extent(default).1;
     let cluster = |entry: &CatalogEntry<'c>| entry.node.label().map(|label| &label.cluster);
     match others.as_slice() {
         [] => resolution,
@@ -115,4 +116,22 @@ fn last_change(
 fn shared_revision(child: CatalogEntry<'_>, parent: CatalogEntry<'_>) -> Option<i64> {
     let (id, revision) = child.history.shared_past?;
     (id == parent.history.id).then_some(revision)
+}
+
+/// Returns a revision below which a history has written nothing itself. Every restore resets the
+/// Raft index, and each revision takes at least one Raft entry.
+fn first_own_revision(entry: CatalogEntry<'_>) -> i64 {
+    let labels = entry.node.segments().filter_map(|segment| segment.label());
+    let bounds = labels.flat_map(|label| {
+        let index = label.index.filter(|index| *index > 0);
+        [
+            index.map(|index| label.revision.saturating_sub_unsigned(index)),
+            label.restore.as_ref().map(|origin| origin.start_revision),
+        ]
+    });
+    bounds
+        .flatten()
+        .max()
+        .unwrap_or_default()
+        .min(entry.backup.reached)
 }
