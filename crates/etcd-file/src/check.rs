@@ -28,6 +28,7 @@ pub struct CheckReport {
     pub logical_bytes: Option<u64>,
     /// Number of pages that the trees use, including overflow pages.
     pub tree_pages: u64,
+    pub used_pages: bolt::Bitmap,
     pub structure: Findings,
     /// Content problems. Unreliable if the structure has errors.
     pub content: Findings,
@@ -75,8 +76,10 @@ pub fn check_and_capture(
     check_metas(&bolt, origin, &mut checked.structure);
 
     let mut content = ContentChecker::new(scratch, captured);
-    let tree_pages = bolt::check(&bolt, &mut content, &mut checked.structure, progress)?;
+    let (tree_pages, used_pages) =
+        bolt::check(&bolt, &mut content, &mut checked.structure, progress)?;
     checked.tree_pages = tree_pages;
+    checked.used_pages = used_pages;
     let (mut summary, findings, missing) = content.finish(&bolt)?;
     summary.in_use_bytes = (tree_pages + NON_TREE_PAGES) * u64::from(bolt.meta.page_size);
     checked.content = findings;

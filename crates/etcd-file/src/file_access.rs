@@ -168,6 +168,12 @@ impl ScratchStorage for Vec<u8> {
     }
 }
 
+impl ScratchStorage for std::fs::File {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        io::Write::write_all(self, bytes)
+    }
+}
+
 /// Creates scratch files when they are needed. Most databases need none.
 pub trait ScratchFileFactory {
     /// Creates an empty scratch file.

@@ -13,6 +13,7 @@ pub mod external_sort;
 mod file_access;
 pub mod finding;
 pub mod keyspace;
+pub mod live_copy;
 pub mod membership;
 pub mod mvcc;
 pub mod new_cluster;

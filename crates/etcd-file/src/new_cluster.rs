@@ -3,7 +3,9 @@
 
 use crate::bolt::{BoltRewrite, InMemoryBucket, RewriteError};
 use crate::membership::{NewClusterMember, StoredMember};
-use crate::mvcc::bucket_names::{ALARM_BUCKET, KEY_BUCKET, META_BUCKET, SCHEDULED_COMPACTION};
+use crate::mvcc::bucket_names::{
+    ALARM_BUCKET, FINISHED_COMPACTION, KEY_BUCKET, META_BUCKET, SCHEDULED_COMPACTION,
+};
 use crate::mvcc::startup_checks::{CORRUPT, NO_SPACE, parse_alarm};
 use crate::mvcc::{ParseRevisionError, Revision, RevisionKey};
 use crate::origin::{HexId, RestoreOrigin};
@@ -15,7 +17,6 @@ const CLUSTER: &[u8] = b"cluster";
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
-const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 
 /// The revisions, versions, alarms and membership recorded in a database.
 #[derive(Debug, Clone, PartialEq, Eq)]

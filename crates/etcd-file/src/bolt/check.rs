@@ -45,13 +45,13 @@ pub struct BucketEntry<'a> {
 
 /// Checks the structure of `bolt` and passes its elements to `visitor`. Corruption is reported in
 /// `findings`, not as an error. Returns the number of pages that the trees use, including overflow
-/// pages.
+/// pages, and the set of all pages in use.
 pub fn check(
     bolt: &BoltFile<'_>,
     visitor: &mut dyn BucketVisitor,
     findings: &mut Findings,
     progress: ProgressCallback<'_>,
-) -> Result<u64, FileAccessError> {
+) -> Result<(u64, Bitmap), FileAccessError> {
     let mut walk = StructureWalker {
         bolt,
         findings,
@@ -74,7 +74,7 @@ pub fn check(
         }
     }
     walk.check_all_accounted_for();
-    Ok(walk.tree_pages)
+    Ok((walk.tree_pages, walk.visited))
 }
 
 struct StructureWalker<'w, 'f> {

@@ -9,6 +9,7 @@ pub(crate) mod check;
 mod cursor;
 mod free_page_ranges;
 mod freelist;
+pub(crate) mod live_transaction;
 mod meta;
 mod open;
 mod page;
@@ -21,6 +22,7 @@ pub use free_page_ranges::{unused_blocks, unused_blocks_sequential};
 pub use meta::{ByteOrder, MetaPage, MetaPageError};
 pub use open::{BoltFile, BoltOpenError, MAX_DEPTH, MAX_KEY_BYTES};
 pub use page::ElementValue;
+pub use page_bitmap::Bitmap;
 pub use rewrite::{
     BoltRewrite, BoltRewriteOutput, BucketAppender, InMemoryBucket, PagesToWrite, RewriteError,
 };

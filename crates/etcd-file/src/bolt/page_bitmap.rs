@@ -1,8 +1,8 @@
 //! Stores a set of pages as one bit per page.
 
 /// A set of page or record numbers below a fixed bound.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Bitmap {
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Bitmap {
     words: Vec<u64>,
 }
 
@@ -24,6 +24,13 @@ impl Bitmap {
             }
             None => false,
         }
+    }
+
+    pub(crate) fn intersects(&self, other: &Bitmap) -> bool {
+        self.words
+            .iter()
+            .zip(&other.words)
+            .any(|(own, other)| own & other != 0)
     }
 
     pub(crate) fn contains(&self, bit: u64) -> bool {

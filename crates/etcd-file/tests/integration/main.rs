@@ -8,6 +8,7 @@
 
 mod corpus;
 mod hostile;
+mod live_copy;
 mod lookup;
 mod missing_records;
 mod rewrite;
