@@ -116,6 +116,23 @@ tests:
                 Check whether etcd was rolled back, and check the member for corruption.
               runbook_url: docs/runbooks/alerts.md#etcdlifeboatchangelogmismatch
 
+  - name: fires when a copy of the database file does not match the member
+    interval: 1m
+    input_series:
+      - {series: 'etcd_lifeboat_file_copy_mismatch{instance="node-1"}', values: '0x5 1x5'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: EtcdLifeboatFileCopyMismatch}
+      - eval_time: 6m
+        alertname: EtcdLifeboatFileCopyMismatch
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: node-1}
+            exp_annotations:
+              summary: A copy of etcd's database file on node-1 did not match the member
+              description: >-
+                The copy was discarded, and all snapshots are now streamed. Check the member for
+                corruption, and prefer streamed backups for a restore.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatfilecopymismatch
+
   - name: fires for corrupt, deleted and incomplete backups
     interval: 1m
     input_series:

@@ -194,6 +194,16 @@ groups:
             Recorded changes differed from the data in a backup, and were removed from the log.
             Check whether etcd was rolled back, and check the member for corruption.
           runbook_url: docs/runbooks/alerts.md#etcdlifeboatchangelogmismatch
+      - alert: EtcdLifeboatFileCopyMismatch
+        expr: etcd_lifeboat_file_copy_mismatch == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: A copy of etcd's database file on {{ $labels.instance }} did not match the member
+          description: >-
+            The copy was discarded, and all snapshots are now streamed. Check the member for
+            corruption, and prefer streamed backups for a restore.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatfilecopymismatch
       - alert: EtcdLifeboatBackupNotRestorable
         expr: etcd_lifeboat_not_restorable_backups > 0
         labels:

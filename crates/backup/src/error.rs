@@ -4,8 +4,10 @@ use disk::DiskHangError;
 use disk::progress::ProgressMonitor;
 use etcd_client::MemberError;
 use etcd_file::FileAccessError;
+use etcd_file::live_copy::{CaptureError, LiveCopyError};
 use policy::failure_reason::FailureReason;
 use policy::metadata::BackupMetadata;
+use policy::source_selection::StreamReason;
 use repository::directory::RepositoryError;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,6 +30,12 @@ pub enum BackupRunError {
     },
     #[error("cannot use database file {db}: {problem}")]
     UnusableFile { db: PathBuf, problem: String },
+    /// The run has given up on copying the database file, and starts over.
+    #[error("{reason}: {detail}")]
+    CopyAbandoned {
+        reason: StreamReason,
+        detail: String,
+    },
     #[error(
         "the snapshot transfer is too slow: received {received_bytes} bytes in {}s, \
          including {}s spent waiting for the backup disk. Check the backup disk first, then \
@@ -162,7 +170,7 @@ impl BackupRunError {
             Self::Truncated { .. } | Self::TooSlow { .. } | Self::Trailer { .. } => {
                 FailureReason::Stream
             }
-            Self::UnusableFile { .. } => FailureReason::File,
+            Self::UnusableFile { .. } | Self::CopyAbandoned { .. } => FailureReason::File,
             Self::Damaged { .. } | Self::HashMismatch { .. } | Self::Incomplete { .. } => {
                 FailureReason::Damaged
             }
@@ -196,4 +204,30 @@ pub(crate) fn check_not_stopped(monitor: &dyn ProgressMonitor) -> Result<()> {
         return Err(BackupRunError::Stopped);
     }
     Ok(())
+}
+
+pub(crate) fn abandon_copy(reason: StreamReason, detail: impl ToString) -> BackupRunError {
+    BackupRunError::CopyAbandoned {
+        reason,
+        detail: detail.to_string(),
+    }
+}
+
+impl From<LiveCopyError> for BackupRunError {
+    fn from(error: LiveCopyError) -> Self {
+        let reason = match &error {
+            LiveCopyError::Capture(error) => match error {
+                CaptureError::Failed(FileAccessError::Cancelled) => return Self::Stopped,
+                CaptureError::Failed(FileAccessError::Scratch { .. }) => {
+                    StreamReason::NoScratchFile
+                }
+                CaptureError::Failed(FileAccessError::Read { .. }) => StreamReason::Unreadable,
+                CaptureError::Unsupported(_) => StreamReason::Unsupported,
+                CaptureError::Busy | CaptureError::TooLarge => StreamReason::Busy,
+            },
+            LiveCopyError::Compacted => StreamReason::Interrupted,
+            LiveCopyError::Relinked | LiveCopyError::PageChanged => StreamReason::Changed,
+        };
+        abandon_copy(reason, error)
+    }
 }

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use policy::metadata::BackupMetadata;
 use policy::retention::rules::BackupRemoval;
+use policy::source_selection::StreamReason;
 use repository::directory::{Repository, RepositoryError};
 use repository::prune::PruneOutcome;
 
@@ -56,6 +57,15 @@ pub enum BackupRunEvent {
     /// The filesystem supports reflinks, but a full backup is written for the given reason.
     #[error("writing a full backup instead of an incremental one: {0}")]
     ReflinkUnused(String),
+    #[error("writing a full backup, because an expired snapshot file cannot be reused: {0}")]
+    SpareUnused(String),
+    #[error("streaming the snapshot because {reason}: {detail}")]
+    Streaming {
+        reason: StreamReason,
+        detail: String,
+    },
+    #[error("starting over because {}", StreamReason::Interrupted)]
+    CopyRestarted,
     /// The snapshot is missing records. It is retained, and the run is retried.
     #[error("retrying the backup: {0}")]
     Incomplete(String),
@@ -109,9 +119,14 @@ pub enum BackupRunEvent {
 
 impl BackupRunEvent {
     pub fn is_warning(&self) -> bool {
+        if let Self::Streaming { reason, .. } = self {
+            return reason.is_unexpected();
+        }
         !matches!(
             self,
             Self::Swept(_)
+                | Self::SpareUnused(_)
+                | Self::CopyRestarted
                 | Self::Defragmentation
                 | Self::FragmentedBase(_)
                 | Self::Removed(_)
@@ -167,5 +182,10 @@ pub(crate) fn prune_events(result: Result<PruneOutcome, RepositoryError>) -> Vec
     let removed = pruned.removed.into_iter().map(BackupRunEvent::Removed);
     let failed = (!pruned.failed.is_empty()).then(|| pruned.failed.join("; "));
     let failed = failed.map(BackupRunEvent::PruneFailed);
-    promoted.chain(removed).chain(failed).collect()
+    let unused = pruned.spare_problem.map(BackupRunEvent::SpareUnused);
+    promoted
+        .chain(removed)
+        .chain(unused)
+        .chain(failed)
+        .collect()
 }

@@ -6,8 +6,8 @@ use crate::reclaim_space::SpaceGuard;
 use crate::settings::BackupRunSettings;
 use crate::snapshot_source::CapturedSnapshot;
 use crate::verify::SnapshotCheckOutcome;
+use disk::durable_file;
 use disk::progress::SharedMonitor;
-use disk::{DiskWatchdog, durable_file};
 use etcd_client::{MemberListEntry, MemberStatus};
 use jiff::Timestamp;
 use kubernetes_objects::{created_at, object_uid};
@@ -50,12 +50,6 @@ impl StagingPaths {
             record: staging.path(METADATA_FILE),
         }
     }
-
-    pub(crate) async fn remove_snapshot(&self, disk: &DiskWatchdog) -> Result<()> {
-        let path = self.snapshot.clone();
-        let remove = move || durable_file::remove_file_if_exists(&path).map_err(write_error(&path));
-        disk.run("removing a snapshot", remove).await?
-    }
 }
 
 /// The duration of each step of a backup run.
@@ -75,9 +69,10 @@ impl Default for StepTimings {
 }
 
 impl StepTimings {
+    /// Adds the time since the last call to a step.
     pub(super) fn end(&mut self, step: &str) {
         let took_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.took_ms.insert(step.into(), took_ms);
+        *self.took_ms.entry(step.into()).or_default() += took_ms;
         self.since = Instant::now();
     }
 }
@@ -176,7 +171,7 @@ pub(crate) fn write_hashes_and_archive(
             .shared
             .as_ref()
             .map(|shared| shared.base_name.clone()),
-        changed_bytes: written.shared.as_ref().map(|shared| shared.changed_bytes),
+        changed_bytes: written.changed_bytes,
         verified: snapshot.verified,
         incomplete: checked.incomplete,
         not_restorable: checked.not_restorable,

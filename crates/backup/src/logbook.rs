@@ -2,7 +2,8 @@
 
 use crate::error::{BackupRunError, Result};
 use crate::events::BackupRunEvent;
-use crate::runner::{BackupRunner, PublishedBackup};
+use crate::run_context::BackupRunner;
+use crate::runner::PublishedBackup;
 use crate::settings::BackupRunSettings;
 use policy::failure_reason::FailureReason;
 use policy::retention::tiers::RetentionConfig;

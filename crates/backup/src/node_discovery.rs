@@ -6,7 +6,8 @@ use host::host_root::HostRoot;
 use host::local_address::is_local_endpoint;
 use platform::{LocatedEtcd, Platform, PlatformError};
 use policy::failure_reason::FailureReason;
-use policy::metadata::{SnapshotSource, Trigger};
+use policy::metadata::Trigger;
+use policy::source_selection::SourceSetting;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
@@ -33,7 +34,7 @@ pub struct NodeDiscoveryOptions {
     pub config_dir: Option<PathBuf>,
     /// Defaults to the hostname.
     pub node_name: Option<String>,
-    pub source: Option<SnapshotSource>,
+    pub source: SourceSetting,
     pub data_dir: Option<PathBuf>,
     /// The read rate limit for verification.
     pub max_bytes_per_s: Option<u64>,
@@ -145,7 +146,7 @@ impl NodeDiscoveryOptions {
             archive_missing: Vec::new(),
             encryption: Vec::new(),
             kubernetes: located.kubernetes,
-            source: self.source.clone(),
+            source: self.source,
             data_dir: self.data_dir.clone().or_else(|| resolve(located.data_dir)),
             max_bytes_per_s: self.max_bytes_per_s,
             reserve_bytes: self.reserve_bytes,
@@ -181,7 +182,7 @@ impl NodeDiscoveryOptions {
                 etcd: Some(etcd.name),
                 // This instance does not share the primary's data directory.
                 data_dir: None,
-                source: None,
+                source: SourceSetting::Auto,
                 ..main.clone()
             });
         }

@@ -3,7 +3,9 @@
 
 use disk::durable_file;
 use disk::regular_file::read_small;
+use etcd_file::live_copy::CompactionMarkers;
 use jiff::Timestamp;
+use policy::retention::tiers::TieredRetentionSettings;
 use repository::directory::{LockedRepository, Repository, RepositoryError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -20,6 +22,11 @@ pub(crate) struct PersistentRunState {
     pub(crate) compared: BTreeMap<String, Timestamp>,
     /// Space that a removal should have freed, but that the filesystem has not released yet.
     pub(crate) awaited: Option<PendingReclaim>,
+    /// A compaction that a run has waited for in vain. After a crash, etcd may never finish it
+    /// (etcd-io/etcd#17780).
+    pub(crate) stalled_compaction: Option<CompactionMarkers>,
+    /// The origin of a backup server with no explicitly set tier, so that other commands thin them too.
+    thinned_origin: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -37,6 +44,39 @@ impl PersistentRunState {
     pub(crate) fn load(repository: &Repository) -> PersistentRunState {
         let json = read_small(&repository.root().join(FILE), MAX_BYTES);
         serde_json::from_slice(&json.unwrap_or_default()).unwrap_or_default()
+    }
+
+    /// Returns the origin whose tiered backups may be thinned. A run that has settings for them also
+    /// records the answer.
+    pub(crate) fn thinned_origin(
+        repository: &LockedRepository,
+        tiers: TieredRetentionSettings,
+        origin: String,
+    ) -> Option<String> {
+        let mut state = Self::load(repository);
+        let own = matches!(
+            tiers,
+            TieredRetentionSettings::Kept {
+                hourly: None | Some(0),
+                daily: None
+            }
+        )
+        .then_some(origin);
+        if tiers != TieredRetentionSettings::Unchanged && state.thinned_origin != own {
+            state.thinned_origin = own;
+            // If the disk is full, the next run records it.
+            let _ = state.save(repository);
+        }
+        state.thinned_origin
+    }
+
+    pub(crate) fn update(
+        repository: &LockedRepository,
+        change: impl FnOnce(&mut Self),
+    ) -> Result<(), RepositoryError> {
+        let mut state = Self::load(repository);
+        change(&mut state);
+        state.save(repository)
     }
 
     pub(crate) fn save(&mut self, repository: &LockedRepository) -> Result<(), RepositoryError> {

@@ -15,9 +15,13 @@ use crate::persistent_state::{PendingReclaim, PersistentRunState};
 use disk::progress::SharedMonitor;
 use jiff::Timestamp;
 use policy::retention::rules::{BackupCandidate, BackupRemoval, removals_for_space};
+use policy::retention::thinning::TieredBackups;
+use policy::retention::tiers::RetentionTierCounts;
 use repository::change_log::{ChangeLog, ChangeLogError};
+use repository::directory::RepositoryEntryKind;
 use repository::directory::disk_usage::DiskUsage;
 use repository::directory::{LockedRepository, Repository};
+use repository::recovery_window::BridgeVerifier;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -48,6 +52,25 @@ pub(crate) fn hashes_and_archive_bytes(db_bytes: u64) -> u64 {
 pub(crate) fn incremental_needed_bytes(db_bytes: u64) -> u64 {
     const CHANGED_FRACTION_DIVISOR: u64 = 8;
     needed_bytes(db_bytes / CHANGED_FRACTION_DIVISOR)
+}
+
+/// Returns whether a snapshot fits in addition to the rest of a running backup.
+pub fn has_space_beside_backup(
+    repository: &Repository,
+    db_bytes: u64,
+    reserve_bytes: Option<u64>,
+) -> Result<bool> {
+    let entries = repository.entries()?;
+    let partial = entries
+        .iter()
+        .filter(|entry| matches!(entry.kind, RepositoryEntryKind::Partial));
+    let allocated_bytes =
+        partial.map(|entry| entry.disk_bytes).sum::<u64>() + repository.spare_bytes();
+    let rest_bytes = needed_bytes(db_bytes).saturating_sub(allocated_bytes);
+    Ok(repository.space()?.has_space_for(
+        needed_bytes(db_bytes).saturating_add(rest_bytes),
+        reserve_bytes,
+    ))
 }
 
 #[derive(Clone)]
@@ -86,7 +109,13 @@ pub(crate) struct SpaceReclaimer<'r> {
 
 impl SpaceReclaimer<'_> {
     /// Removes old backups and changes until `needed_bytes` are free in addition to the reserve.
-    pub(crate) fn ensure_free(&self, needed_bytes: u64, reserve_bytes: u64) -> Result<()> {
+    /// The tiered backups of `thinned_origin` are thinned first.
+    pub(crate) fn ensure_free(
+        &self,
+        needed_bytes: u64,
+        reserve_bytes: u64,
+        thinned_origin: Option<&str>,
+    ) -> Result<()> {
         let target_bytes = needed_bytes.saturating_add(reserve_bytes);
         let mut state = PersistentRunState::load(self.repository);
         let free_bytes = self.free_bytes()?;
@@ -115,7 +144,7 @@ impl SpaceReclaimer<'_> {
                 return self.clear_awaited(&mut state);
             }
             let shortage_bytes = target_bytes - free_bytes;
-            let removals = match self.plan(shortage_bytes, &stuck)? {
+            let removals = match self.plan(shortage_bytes, &stuck, thinned_origin, reserve_bytes)? {
                 Ok(removals) => removals,
                 Err(backup_bytes) => {
                     // Truncate only once, so that other writers cannot eat up the change log.
@@ -209,6 +238,8 @@ impl SpaceReclaimer<'_> {
         &self,
         shortage_bytes: u64,
         stuck: &BTreeSet<String>,
+        thinned_origin: Option<&str>,
+        reserve_bytes: u64,
     ) -> Result<Result<Vec<BackupRemoval>, u64>> {
         let entries = self.repository.entries()?;
         // Reports progress only. A request to stop is handled before each removal.
@@ -233,7 +264,25 @@ impl SpaceReclaimer<'_> {
             progress();
             usage.freed_by(&names.iter().copied().collect())
         };
-        Ok(removals_for_space(&candidates, shortage_bytes, freed_by))
+        let removals = removals_for_space(&candidates, shortage_bytes, freed_by);
+        let takes_tiered = removals.iter().flatten().any(|removal| removal.is_history);
+        // Thin first, because the oldest tiered backup is the start of the recovery window.
+        let verifier = BridgeVerifier {
+            repository: self.repository,
+            reserve_bytes: Some(reserve_bytes),
+            monitor: &**self.monitor,
+        };
+        let redundant = thinned_origin.filter(|_| takes_tiered).and_then(|origin| {
+            TieredBackups::new(&candidates, origin, RetentionTierCounts::NONE)
+                .select_redundant(&|base, backup, length| verifier.is_bridged(base, backup, length))
+        });
+        Ok(match redundant {
+            Some(removal) => Ok(vec![BackupRemoval {
+                disk_bytes: freed_by(&[&removal.name]),
+                ..removal
+            }]),
+            None => removals,
+        })
     }
 
     /// Removes the oldest changes, and waits for their space.

@@ -3,11 +3,10 @@
 use crate::events::BackupRunEvent;
 use disk::regular_file::RegularFile;
 use etcd_client::MemberStatus;
-use os::Filesystem;
 use policy::metadata::Level;
+use repository::directory::supports_reflinks;
 use repository::directory::{Repository, RepositoryError, StoredBackup, disk_usage};
 use std::io;
-use std::path::Path;
 
 /// The minimum average extent size of a base. Each changed page adds extents, and cloning costs
 /// about 20 µs per extent, so a more fragmented base is replaced by a full backup. A change rate of
@@ -37,7 +36,7 @@ impl BaseSnapshot {
         has_space: bool,
         on_event: &dyn Fn(BackupRunEvent),
     ) -> Result<Option<BaseSnapshot>, RepositoryError> {
-        if !may_support_reflinks(repository.root()) {
+        if !supports_reflinks(repository.root()) {
             return Ok(None);
         }
         let cluster_id = format!("{:x}", status.cluster_id);
@@ -97,12 +96,4 @@ impl BaseSnapshot {
     pub(crate) fn block_hashes(&self) -> io::Result<Vec<u8>> {
         self.backup.block_hashes().map_err(io::Error::other)
     }
-}
-
-/// Returns whether the filesystem type supports reflinks. XFS may be formatted without them.
-pub(super) fn may_support_reflinks(dir: &Path) -> bool {
-    matches!(
-        os::storage::filesystem(dir),
-        Some(Filesystem::Btrfs | Filesystem::Xfs)
-    )
 }

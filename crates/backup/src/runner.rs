@@ -1,30 +1,27 @@
 //! Runs the stages of a backup: free space, take the snapshot, verify it, publish it and prune.
 
-use crate::error::{BackupRunError, Result, check_not_stopped};
+use crate::error::{BackupRunError, Result};
 use crate::events::{BackupRunEvent, detect_new_incarnation, prune_events};
 use crate::finalize_backup::{
     StagingPaths, StepTimings, VerifiedSnapshot, write_backup_metadata, write_hashes_and_archive,
 };
 use crate::metadata_queries::MetadataQueries;
+use crate::persistent_state::PersistentRunState;
 use crate::reclaim_space::{SpaceGuard, SpaceReclaimer, incremental_needed_bytes, needed_bytes};
-use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
-use crate::resource_sizes::ResourceCounter;
+use crate::reflink_base::BaseSnapshot;
+use crate::run_context::{BackupRunner, RunContext};
 use crate::settings::BackupRunSettings;
-use crate::snapshot_source::SnapshotProvider;
-use crate::snapshot_source::db_file::{FileSource, MIN_DB_BYTES};
+use crate::snapshot_attempt::SnapshotAttempt;
 use crate::snapshot_source::defrag_detector::DefragmentationDetector;
-use crate::snapshot_source::stream::StreamSource;
-use crate::verify::{DailyHashCheck, evict_from_page_cache, read_back_and_check};
-use disk::DiskWatchdog;
-use disk::progress::{RateLimitingMonitor, SharedMonitor};
-use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
-use jiff::Timestamp;
+use crate::snapshot_writer::InitialContent;
+use disk::progress::{ProgressMonitor, RateLimitingMonitor, SharedMonitor};
 use policy::failure_reason::FailureReason;
-use policy::metadata::{BackupMetadata, Level, SnapshotSource};
-use policy::retention::tiers::RetentionConfig;
-use repository::directory::{LockedRepository, Repository, StagingDir};
+use policy::metadata::BackupMetadata;
+use policy::retention::tiers::{RetentionConfig, TieredRetentionSettings};
+use policy::source_selection::{SourceSetting, StreamReason};
+use repository::directory::{LockedRepository, StagingDir, supports_reflinks};
 use repository::logbook::file::Logbook;
-use repository::prune::{prune, prune_flawed};
+use repository::prune::{prune_after_backup, prune_flawed};
 use restore::DB_FILE;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,66 +29,11 @@ use std::time::{Duration, Instant};
 
 /// btrfs commits every 30 s, and releases freed space by the second commit.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
 pub struct PublishedBackup {
     pub path: PathBuf,
     pub record: BackupMetadata,
-}
-
-#[derive(Clone)]
-pub struct BackupRunner {
-    pub repository: Repository,
-    /// The repository's disk, which remembers across runs whether it is hung.
-    pub disk: DiskWatchdog,
-    /// Whether the disk hung during the previous run on this repository.
-    pub has_hung: bool,
-    pub now: fn() -> Timestamp,
-    /// Receives the progress of a run, and can stop it.
-    pub monitor: SharedMonitor,
-    pub on_event: Arc<dyn Fn(BackupRunEvent) + Send + Sync>,
-}
-
-/// The state that a run gathers before it takes the snapshot.
-struct RunContext {
-    lock: Arc<LockedRepository>,
-    defragmentation: DefragmentationDetector,
-    member: MemberClient,
-    status: MemberStatus,
-    peers: Vec<MemberListEntry>,
-    /// The cluster's committed revision, or `None` without quorum.
-    agreed: Option<i64>,
-    started_at: Timestamp,
-    warnings: Vec<String>,
-    took: StepTimings,
-}
-
-impl RunContext {
-    fn file_source(&self, settings: &BackupRunSettings) -> Result<FileSource<'_>> {
-        let data_dir = settings.data_dir.as_ref();
-        let data_dir = data_dir.ok_or_else(|| BackupRunError::UnusableFile {
-            db: DB_FILE.into(),
-            problem: "the member's data directory is unknown; specify it with --data-dir".into(),
-        })?;
-        Ok(FileSource {
-            db: data_dir.join(DB_FILE),
-            member: &self.member,
-            member_id: self.status.member_id,
-            db_bytes: self.status.db_bytes,
-            defragmentation: &self.defragmentation,
-        })
-    }
-}
-
-#[derive(Clone, Copy)]
-struct SnapshotAttempt<'m> {
-    settings: &'m BackupRunSettings,
-    context: &'m RunContext,
-    files: &'m StagingPaths,
-    base: Option<&'m Arc<BaseSnapshot>>,
-    sequence: u64,
-    space: &'m SpaceGuard,
 }
 
 struct RunDir {
@@ -123,58 +65,17 @@ impl BackupRunner {
     ) -> Result<PublishedBackup> {
         let defragmentation = DefragmentationDetector::new(settings.data_dir.as_deref());
         self.wait_for_defragmentation(&defragmentation).await?;
-        let mut took = StepTimings::default();
-        let started_at = (self.now)();
         let this = self.clone();
-        let (lock, repository_warnings) = self
+        let lock = self
             .disk
             .run("reading the backup directory", move || this.prepare())
             .await??;
-        let mut warnings = [settings.warnings.clone(), repository_warnings].concat();
-
-        let member = MemberClient::connect(&settings.connection).await?;
-        let status = member.status().await?;
-        if status.learner {
-            return Err(BackupRunError::Learner {
-                id: status.member_id,
-            });
-        }
-        let peers = member.members().await?;
-        let mut agreed = member
-            .linearizable_revision_if_leader_known(&status)
-            .await?;
-        while agreed.is_none() && defragmentation.is_running().await {
-            self.wait_for_defragmentation(&defragmentation).await?;
-            agreed = member.linearizable_revision().await?;
-        }
-        if agreed.is_none() {
-            warnings.push(
-                "the member cannot reach a quorum, so the backup may be missing the most recent \
-                 writes"
-                    .into(),
-            );
-        }
-        took.end("ask");
-        let queries = MetadataQueries::spawn(settings, &status, &peers);
-        let context = RunContext {
-            lock: lock.clone(),
-            defragmentation,
-            member,
-            status,
-            peers,
-            agreed,
-            started_at,
-            warnings,
-            took,
-        };
-        let (staging, files, mut record) = self.stage_backup(settings, context).await?;
-        let logbook = Logbook::for_repository(&self.repository);
-        queries
-            .add_to_metadata(&mut record, &self.disk, logbook)
-            .await;
-        let this = self.clone();
+        let (staging, files, record) = self.stage_with_fallback(settings, &lock, keep).await?;
+        let (this, limits) = (self.clone(), (keep, settings.reserve_bytes));
+        let max_bytes_per_s = settings.max_bytes_per_s;
         let publish = move |monitor: &SharedMonitor| {
-            this.publish(staging, &files, record, &lock, keep, monitor)
+            let monitor = &RateLimitingMonitor::new(monitor.clone(), max_bytes_per_s);
+            this.publish(staging, &files, record, &lock, limits, monitor)
         };
         let published = self.watch_disk("finalizing the backup", publish).await?;
         match BackupRunError::for_flawed_backup(&published.path, &published.record) {
@@ -183,8 +84,53 @@ impl BackupRunner {
         }
     }
 
-    /// Locks and sweeps the repository. Returns the lock and the repository's warnings.
-    fn prepare(&self) -> Result<(Arc<LockedRepository>, Vec<String>)> {
+    /// Stages a backup, and starts over if the source fails in a way that another attempt avoids.
+    async fn stage_with_fallback(
+        &self,
+        settings: &BackupRunSettings,
+        lock: &Arc<LockedRepository>,
+        keep: RetentionConfig,
+    ) -> Result<(StagingDir, StagingPaths, BackupMetadata)> {
+        let defragmentation = DefragmentationDetector::new(settings.data_dir.as_deref());
+        let (took, mut fallback, mut may_restart) = (StepTimings::default(), None, true);
+        loop {
+            let attempt = async {
+                let context = self.gather_context(settings, lock, fallback, &took).await?;
+                let queries = MetadataQueries::spawn(settings, &context.status, &context.peers);
+                let (staging, files, mut record) =
+                    self.stage_backup(settings, context, keep).await?;
+                let logbook = Logbook::for_repository(&self.repository);
+                queries
+                    .add_to_metadata(&mut record, &self.disk, logbook)
+                    .await;
+                Ok((staging, files, record))
+            };
+            match attempt.await {
+                Err(BackupRunError::Defragmentation) => {}
+                Err(BackupRunError::Member(_)) if defragmentation.is_running().await => {}
+                Err(BackupRunError::CopyAbandoned { reason, detail }) => match reason {
+                    StreamReason::Interrupted if std::mem::take(&mut may_restart) => {
+                        (self.on_event)(BackupRunEvent::CopyRestarted)
+                    }
+                    StreamReason::Unreadable if settings.source == SourceSetting::File => {
+                        let db = settings.data_dir.clone().unwrap_or_default().join(DB_FILE);
+                        return Err(BackupRunError::UnusableFile {
+                            db,
+                            problem: detail,
+                        });
+                    }
+                    _ => {
+                        (self.on_event)(BackupRunEvent::Streaming { reason, detail });
+                        fallback = Some(reason);
+                    }
+                },
+                result => return result,
+            }
+        }
+    }
+
+    /// Locks and sweeps the repository.
+    fn prepare(&self) -> Result<Arc<LockedRepository>> {
         let repository = &self.repository;
         let lock = Arc::new(repository.lock()?);
         let swept = lock.sweep()?;
@@ -195,7 +141,7 @@ impl BackupRunner {
             let problem = error.to_string();
             (self.on_event)(BackupRunEvent::SweepFailed { name, problem });
         }
-        Ok((lock, repository.warnings()))
+        Ok(lock)
     }
 
     /// Frees space and creates the staging directory.
@@ -204,7 +150,9 @@ impl BackupRunner {
         settings: &BackupRunSettings,
         lock: &Arc<LockedRepository>,
         needed_bytes: u64,
+        tiers: TieredRetentionSettings,
     ) -> Result<RunDir> {
+        let origin = settings.origin.clone();
         let (this, lock, reserve_bytes) = (self.clone(), lock.clone(), settings.reserve_bytes);
         let prepare = move |monitor: &SharedMonitor| {
             let reserve_bytes = lock.space()?.reserve_bytes(reserve_bytes);
@@ -216,7 +164,15 @@ impl BackupRunner {
                 now,
                 candidates: Default::default(),
             };
-            reclaimer.ensure_free(needed_bytes, reserve_bytes)?;
+            let thinned_origin = PersistentRunState::thinned_origin(&lock, tiers, origin);
+            let needed_bytes = needed_bytes.saturating_sub(lock.spare_bytes());
+            if let Err(error) =
+                reclaimer.ensure_free(needed_bytes, reserve_bytes, thinned_origin.as_deref())
+            {
+                // Without a backup to write, the spare file only takes space from etcd.
+                let _ = lock.remove_spare();
+                return Err(error);
+            }
             let (staging, sequence) = lock.begin(now)?;
             let space = SpaceGuard {
                 repository: this.repository.clone(),
@@ -231,27 +187,20 @@ impl BackupRunner {
         self.watch_disk("freeing space", prepare).await
     }
 
-    /// Runs a long disk operation that reports to the run's monitor.
-    async fn watch_disk<T: Send + 'static>(
-        &self,
-        operation: &'static str,
-        work: impl FnOnce(&SharedMonitor) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let running = self.disk.run_with_progress(operation, &self.monitor, work);
-        running.await?
-    }
-
     /// Frees space, takes and verifies a snapshot, and writes everything but the metadata.
     async fn stage_backup(
         &self,
         settings: &BackupRunSettings,
         context: RunContext,
+        keep: RetentionConfig,
     ) -> Result<(StagingDir, StagingPaths, BackupMetadata)> {
         let full_bytes = needed_bytes(context.status.db_bytes);
-        let base = self.find_base(settings, &context, full_bytes).await?;
-        let mut needed_bytes = match base {
-            Some(_) => incremental_needed_bytes(context.status.db_bytes),
-            None => full_bytes,
+        let initial = self
+            .find_initial_content(settings, &context, full_bytes)
+            .await?;
+        let mut needed_bytes = match initial {
+            InitialContent::Reflink(_) => incremental_needed_bytes(context.status.db_bytes),
+            InitialContent::Empty | InitialContent::Spare => full_bytes,
         };
         loop {
             // The temporary file of a defragmentation must not cause backups to be removed.
@@ -259,18 +208,18 @@ impl BackupRunner {
                 .await?;
             let free_bytes = self.free_bytes().await?;
             let run_dir = self
-                .create_run_dir(settings, &context.lock, needed_bytes)
+                .create_run_dir(settings, &context.lock, needed_bytes, keep.history)
                 .await?;
             let files = StagingPaths::new(&run_dir.staging);
             let attempt = SnapshotAttempt {
                 settings,
                 context: &context,
                 files: &files,
-                base: base.as_ref(),
+                initial: &initial,
                 sequence: run_dir.sequence,
                 space: &run_dir.space,
             };
-            let error = match self.snapshot_with_retry(&attempt).await {
+            let error = match self.attempt_snapshot(&attempt).await {
                 Ok(verified) => {
                     return self
                         .finish_staging(settings, context, run_dir, files, verified)
@@ -278,6 +227,18 @@ impl BackupRunner {
                 }
                 Err(error) => error,
             };
+            if matches!(
+                error,
+                BackupRunError::CopyAbandoned { .. } | BackupRunError::Defragmentation
+            ) {
+                self.clear_for_next_attempt(&context.lock, run_dir.staging, files)
+                    .await?;
+                if matches!(initial, InitialContent::Reflink(_)) {
+                    // Otherwise the next attempt could remove backups for space that is about to be released.
+                    self.wait_until_free(free_bytes).await?;
+                }
+                return Err(error);
+            }
             self.discard(run_dir.staging).await;
             // Retry with more space if more pages differed than expected, as after defragmentation.
             if error.reason() != FailureReason::InsufficientSpace || needed_bytes >= full_bytes {
@@ -286,6 +247,25 @@ impl BackupRunner {
             needed_bytes = needed_bytes.saturating_mul(2).min(full_bytes);
             self.wait_until_free(free_bytes).await?;
         }
+    }
+
+    /// Removes a staging directory, but lets the next attempt overwrite its snapshot.
+    async fn clear_for_next_attempt(
+        &self,
+        lock: &Arc<LockedRepository>,
+        staging: StagingDir,
+        files: StagingPaths,
+    ) -> Result<()> {
+        let lock = lock.clone();
+        self.watch_disk("removing an unfinished backup", move |_| {
+            if !supports_reflinks(lock.root()) {
+                // If this fails, the next attempt starts with an empty file.
+                let _ = lock.keep_as_spare(&files.snapshot);
+            }
+            staging.discard();
+            Ok(())
+        })
+        .await
     }
 
     async fn free_bytes(&self) -> Result<u64> {
@@ -302,13 +282,6 @@ impl BackupRunner {
         while self.free_bytes().await? < enough && Instant::now() < deadline {
             self.pause().await?;
         }
-        Ok(())
-    }
-
-    /// Sleeps between two polls, unless the run has been stopped.
-    async fn pause(&self) -> Result<()> {
-        check_not_stopped(&*self.monitor)?;
-        tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
 
@@ -345,202 +318,45 @@ impl BackupRunner {
         }
     }
 
-    /// Takes and verifies a snapshot, retrying after any defragmentation that interrupts it.
-    async fn snapshot_with_retry(&self, attempt: &SnapshotAttempt<'_>) -> Result<VerifiedSnapshot> {
-        let defragmentation = &attempt.context.defragmentation;
-        loop {
-            let verified = self.snapshot_from_configured_source(attempt).await;
-            let is_interrupted = match &verified {
-                Err(BackupRunError::Defragmentation) => true,
-                Err(BackupRunError::Member(_)) => defragmentation.is_running().await,
-                _ => false,
-            };
-            if !is_interrupted {
-                return verified;
-            }
-            attempt.files.remove_snapshot(&self.disk).await?;
-            self.wait_for_defragmentation(defragmentation).await?;
-        }
-    }
-
-    async fn snapshot_from_configured_source(
-        &self,
-        attempt: &SnapshotAttempt<'_>,
-    ) -> Result<VerifiedSnapshot> {
-        const REQUESTED: &str = "set by --source or by the annotation";
-        let (settings, context) = (attempt.settings, attempt.context);
-        let reason = match settings.source {
-            None => "the default",
-            Some(SnapshotSource::File) if context.status.db_bytes < MIN_DB_BYTES => {
-                "the database is too small to be read from its file"
-            }
-            Some(SnapshotSource::File) => {
-                let source = context.file_source(settings)?;
-                return self.take_and_verify(attempt, &source, REQUESTED).await;
-            }
-            Some(_) => REQUESTED,
-        };
-        let source = StreamSource {
-            member: &context.member,
-            expected_bytes: context.status.db_bytes,
-            defragmentation: &context.defragmentation,
-        };
-        self.take_and_verify(attempt, &source, reason).await
-    }
-
-    /// Finds the backup with which the new one can share pages.
-    async fn find_base(
+    /// Finds a backup with which the new one can share pages, or else a file to overwrite.
+    async fn find_initial_content(
         &self,
         settings: &BackupRunSettings,
         context: &RunContext,
         full_bytes: u64,
-    ) -> Result<Option<Arc<BaseSnapshot>>> {
-        let (status, this) = (context.status.clone(), self.clone());
+    ) -> Result<InitialContent> {
+        let (status, lock, this) = (context.status.clone(), context.lock.clone(), self.clone());
         let reserve_bytes = settings.reserve_bytes;
         let find = move || {
+            let shares_pages = supports_reflinks(lock.root());
+            if !shares_pages && !this.has_hung {
+                match lock.claim_spare(status.db_bytes) {
+                    Ok(true) => return Ok(InitialContent::Spare),
+                    Ok(false) => {}
+                    Err(error) => (this.on_event)(BackupRunEvent::SpareUnused(error.to_string())),
+                }
+            }
+            if let Err(error) = lock.remove_spare() {
+                (this.on_event)(BackupRunEvent::SpareUnused(error.to_string()));
+            }
             let has_space = this
                 .repository
                 .space()?
                 .has_space_for(full_bytes, reserve_bytes);
             // A disk can retry a bad sector for minutes, and every run would read it again.
-            if this.has_hung && has_space && may_support_reflinks(this.repository.root()) {
+            if this.has_hung && has_space && shares_pages {
                 let problem = "the disk was unresponsive during the previous backup";
                 (this.on_event)(BackupRunEvent::ReflinkUnused(problem.into()));
-                return Ok(None);
+                return Ok(InitialContent::Empty);
             }
-            BaseSnapshot::find(&this.repository, &status, has_space, &*this.on_event)
+            let base = BaseSnapshot::find(&this.repository, &status, has_space, &*this.on_event)?;
+            Ok(base.map_or(InitialContent::Empty, |base| {
+                InitialContent::Reflink(base.into())
+            }))
         };
-        let base = self
-            .disk
+        self.disk
             .run("reading the most recent backup", find)
-            .await??;
-        Ok(base.map(Arc::new))
-    }
-
-    /// Waits until etcd is not defragmenting, since it would not respond or would block on the
-    /// stream.
-    async fn wait_for_defragmentation(
-        &self,
-        defragmentation: &DefragmentationDetector,
-    ) -> Result<()> {
-        let mut is_reported = false;
-        while defragmentation.is_running().await {
-            if !std::mem::replace(&mut is_reported, true) {
-                (self.on_event)(BackupRunEvent::Defragmentation);
-            }
-            self.pause().await?;
-        }
-        Ok(())
-    }
-
-    async fn take_and_verify<S: SnapshotProvider>(
-        &self,
-        attempt: &SnapshotAttempt<'_>,
-        source: &S,
-        source_reason: &str,
-    ) -> Result<VerifiedSnapshot> {
-        let SnapshotAttempt {
-            settings,
-            context,
-            files,
-            base,
-            sequence,
-            space,
-        } = *attempt;
-        files.remove_snapshot(&self.disk).await?;
-        let disk = &self.disk;
-        let mut took = context.took.clone();
-        let mut warnings = context.warnings.clone();
-        let captured = source
-            .take(disk, &files.snapshot, base.cloned(), space, &self.monitor)
-            .await?;
-        took.end(S::KIND.name());
-        if let Some(problem) = &captured.written.clone_error {
-            (self.on_event)(BackupRunEvent::ReflinkUnused(problem.clone()));
-        }
-        if let Some(shared) = &captured.written.shared
-            && let Some(problem) = shared.damage.clone()
-        {
-            let name = shared.base_name.clone();
-            (self.on_event)(BackupRunEvent::DamagedBase { name, problem });
-        }
-
-        let throttled: SharedMonitor = Arc::new(RateLimitingMonitor::new(
-            self.monitor.clone(),
-            settings.max_bytes_per_s,
-        ));
-        let (path, written) = (files.snapshot.clone(), captured.written.clone());
-        let data_bytes = captured.data_bytes;
-        let check = move |monitor: &SharedMonitor| {
-            read_back_and_check(&path, data_bytes, &written, monitor)
-        };
-        let checking = disk.run_with_progress("reading back the snapshot", &throttled, check);
-        let checked = checking.await??;
-        let summary = &checked.summary;
-        let is_complete = checked.incomplete.is_none() && checked.not_restorable.is_none();
-        if let Some(agreed) = context.agreed
-            && summary.current_revision < agreed
-        {
-            return Err(BackupRunError::Behind {
-                found: summary.current_revision,
-                agreed,
-            });
-        }
-        took.end("verify");
-
-        let comparison = DailyHashCheck {
-            disk,
-            repository: &context.lock,
-            member: &context.member,
-            status: &context.status,
-            peers: &context.peers,
-            snapshot: &files.snapshot,
-            data_bytes,
-            summary,
-            is_complete,
-            now: context.started_at,
-            monitor: &throttled,
-        };
-        let compared = comparison.run().await?;
-        if checked.incomplete.is_none() {
-            let counter = ResourceCounter {
-                logbook: Logbook::for_repository(&self.repository),
-                snapshot: files.snapshot.clone(),
-                data_bytes,
-                summary: summary.clone(),
-                now: context.started_at,
-            };
-            if let Some(problem) = counter.run(disk, &throttled).await {
-                (self.on_event)(BackupRunEvent::LogbookFailed(problem));
-            }
-        }
-        let snapshot = files.snapshot.clone();
-        let evict = move || evict_from_page_cache(&snapshot);
-        disk.run("finishing verification", evict).await?;
-        warnings.extend(compared.warning);
-        let mut verified = vec![Level::Trailer, Level::Structure];
-        if is_complete {
-            verified.push(Level::Content);
-        }
-        if compared.is_equal {
-            verified.push(Level::Member);
-            took.end("member");
-        }
-        Ok(VerifiedSnapshot {
-            sequence,
-            source: S::KIND,
-            source_reason: source_reason.into(),
-            status: context.status.clone(),
-            peers: context.peers.clone(),
-            linearized: context.agreed.is_some(),
-            started_at: context.started_at,
-            captured,
-            checked,
-            verified,
-            compared_at: compared.at,
-            warnings,
-            took,
-        })
+            .await?
     }
 
     /// Publishes the backup under its final name, then applies retention.
@@ -550,8 +366,8 @@ impl BackupRunner {
         files: &StagingPaths,
         mut record: BackupMetadata,
         lock: &LockedRepository,
-        keep: RetentionConfig,
-        monitor: &SharedMonitor,
+        (keep, reserve_bytes): (RetentionConfig, Option<u64>),
+        monitor: &dyn ProgressMonitor,
     ) -> Result<PublishedBackup> {
         let progress = || {
             let _ = monitor.advance(0);
@@ -572,7 +388,7 @@ impl BackupRunner {
         }
         let pruned = match record.source_defect() {
             Some(_) => prune_flawed(lock, &record),
-            None => prune(lock, keep, Some(&record.origin), &**monitor),
+            None => prune_after_backup(lock, keep, &record.origin, reserve_bytes, monitor),
         };
         for event in prune_events(pruned) {
             (self.on_event)(event);

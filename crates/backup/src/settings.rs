@@ -2,7 +2,8 @@
 
 use etcd_client::ConnectionConfig;
 use kubernetes_objects::encryption_config::EncryptedResources;
-use policy::metadata::{SnapshotSource, Trigger};
+use policy::metadata::Trigger;
+use policy::source_selection::SourceSetting;
 use std::path::PathBuf;
 
 #[derive(Clone)]
@@ -30,8 +31,7 @@ pub struct BackupRunSettings {
     pub encryption: Vec<EncryptedResources>,
     /// The Kubernetes version, if the node's files reveal it.
     pub kubernetes: Option<String>,
-    /// The requested source of the snapshot. The default is the stream.
-    pub source: Option<SnapshotSource>,
+    pub source: SourceSetting,
     /// The member's data directory as seen by this process, if known.
     pub data_dir: Option<PathBuf>,
     /// The space to keep free, or `None` for the filesystem's default.

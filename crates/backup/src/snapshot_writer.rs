@@ -1,4 +1,4 @@
-//! Writes a snapshot file. Given a base, it clones the base and writes only the changed pages.
+//! Writes a snapshot file. Given an earlier snapshot, it writes only the changed pages.
 //!
 //! Each page is compared with the new file's contents on disk, which also verifies the pages that
 //! are not written. Written pages must be read back afterward. Comparing hashes instead would
@@ -10,11 +10,14 @@
 
 use crate::error::{Result, write_error};
 use crate::reclaim_space::{SPACE_CHECK_BYTES, SpaceGuard, hashes_and_archive_bytes};
-use crate::reflink_base::{BaseSnapshot, may_support_reflinks};
+use crate::reflink_base::BaseSnapshot;
+use disk::direct_read::UncachedFile;
 use disk::durable_file::{self, SYNC_INTERVAL_BYTES};
 use etcd_file::ReadAt;
 use repository::directory::block_hashes::{self, BLOCK_BYTES, BlockHashes};
+use repository::directory::supports_reflinks;
 use std::fs::File;
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,10 +29,21 @@ const SMALL_GAP_PAGES: usize = 2;
 /// The amount of data that is compared and written at once. Must be a multiple of the block size.
 const CHUNK_BYTES: usize = 8 * BLOCK_BYTES;
 
+/// What a new snapshot file starts as.
+#[derive(Clone)]
+pub(crate) enum InitialContent {
+    Empty,
+    Reflink(Arc<BaseSnapshot>),
+    /// The repository's spare file, which the run has claimed.
+    Spare,
+}
+
 pub(crate) struct SnapshotWriter {
     path: PathBuf,
     file: File,
     cloned: Option<ClonedBase>,
+    /// Reads the previous contents of a reused file.
+    reused: Option<UncachedFile>,
     /// Why the base could not be cloned.
     clone_error: Option<String>,
     space: SpaceGuard,
@@ -59,6 +73,8 @@ pub(crate) struct WrittenSnapshot {
     pub(crate) blocks: Vec<u8>,
     /// The blocks that were written. All others were read from disk and compared.
     pub(crate) written_blocks: Vec<Range<usize>>,
+    /// `None` if the file started empty.
+    pub(crate) changed_bytes: Option<u64>,
     pub(crate) shared: Option<PageSharing>,
     /// Why the base could not be cloned. `None` if the filesystem lacks reflinks.
     pub(crate) clone_error: Option<String>,
@@ -67,24 +83,27 @@ pub(crate) struct WrittenSnapshot {
 pub(crate) struct PageSharing {
     /// The name of the base backup.
     pub(crate) base_name: String,
-    pub(crate) changed_bytes: u64,
     /// The first corrupt range of the base. That range is not shared.
     pub(crate) damage: Option<String>,
 }
 
 impl SnapshotWriter {
-    /// Creates a file of about `expected_bytes`, as a clone of `base` if the filesystem allows.
+    /// Creates a file of about `expected_bytes`.
     pub(crate) fn create(
         path: &Path,
         expected_bytes: u64,
-        base: Option<Arc<BaseSnapshot>>,
+        initial: InitialContent,
         space: SpaceGuard,
     ) -> Result<Self> {
-        let file = durable_file::create(path).map_err(write_error(path))?;
+        let (file, reused) = match initial {
+            InitialContent::Spare => reuse(&space.repository.spare_path(), path),
+            _ => durable_file::create(path).map(|file| (file, None)),
+        }
+        .map_err(write_error(path))?;
         let mut cloned = None;
         let mut clone_error = None;
-        let has_base = base.is_some();
-        if let Some(base) = base {
+        let has_base = matches!(initial, InitialContent::Reflink(_));
+        if let InitialContent::Reflink(base) = initial {
             let hashes = base.block_hashes();
             let is_cloned = durable_file::try_reflink(&file, &base.snapshot);
             match hashes.and_then(|hashes| Ok(is_cloned?.then_some(hashes))) {
@@ -104,7 +123,7 @@ impl SnapshotWriter {
                 }
             }
         }
-        if cloned.is_none() {
+        if cloned.is_none() && reused.is_none() {
             // Discard any partial clone and write the file in full.
             durable_file::set_len(&file, 0).map_err(write_error(path))?;
             // The run may have freed only enough space for an incremental backup.
@@ -112,7 +131,7 @@ impl SnapshotWriter {
                 space.check_for(expected_bytes)?;
             }
             // Preallocate: later backups clone this file, and each extent slows that down.
-            if expected_bytes > 0 && path.parent().is_some_and(may_support_reflinks) {
+            if expected_bytes > 0 && path.parent().is_some_and(supports_reflinks) {
                 durable_file::preallocate(&file, expected_bytes).map_err(write_error(path))?;
             }
         }
@@ -120,11 +139,12 @@ impl SnapshotWriter {
             path: path.into(),
             file,
             cloned,
+            reused,
             clone_error,
             space,
             chunk: Vec::with_capacity(CHUNK_BYTES),
             offset: 0,
-            hashes: block_hashes::BlockHasher::default(),
+            hashes: block_hashes::BlockHasher::for_size(expected_bytes),
             written_blocks: Vec::new(),
             changed_bytes: 0,
             unsynced_bytes: 0,
@@ -164,14 +184,14 @@ impl SnapshotWriter {
         durable_file::sync(&self.file).map_err(write_error(path))?;
         // The block hashes and the archive still have to fit.
         self.space.check_for(hashes_and_archive_bytes(file_bytes))?;
-        let changed_bytes = self.changed_bytes;
         Ok(WrittenSnapshot {
+            changed_bytes: (self.cloned.is_some() || self.reused.is_some())
+                .then_some(self.changed_bytes),
             file_bytes,
             blocks: self.hashes.finish(),
             written_blocks: self.written_blocks,
             shared: self.cloned.map(|cloned| PageSharing {
                 base_name: cloned.base.name().into(),
-                changed_bytes,
                 damage: cloned.damage,
             }),
             clone_error: self.clone_error,
@@ -187,11 +207,23 @@ impl SnapshotWriter {
     }
 
     fn write_chunk(&mut self, chunk: &[u8]) -> Result<()> {
-        let old = match &mut self.cloned {
-            Some(cloned) => cloned.read(&self.file, self.offset, chunk.len()),
-            None => &[],
+        let ranges = match (&mut self.cloned, &self.reused) {
+            (Some(cloned), _) => changed_ranges(
+                chunk,
+                cloned.read(&self.file, self.offset, chunk.len()),
+                SMALL_GAP_PAGES,
+            ),
+            // Overwriting adds no extents, so no unchanged page is written.
+            (None, Some(reused)) if self.offset < reused.size_bytes => {
+                let bytes = (reused.size_bytes - self.offset).min(chunk.len() as u64);
+                reused
+                    .with_chunk(bytes as usize, self.offset, |old| {
+                        changed_ranges(chunk, old, 0)
+                    })
+                    .map_err(write_error(&self.path))?
+            }
+            _ => vec![(0, chunk.len())],
         };
-        let ranges = changed_ranges(chunk, old);
         let write = match self.cloned {
             Some(_) => durable_file::overwrite_reflinked,
             None => durable_file::write_at,
@@ -282,8 +314,23 @@ impl ClonedBase {
     }
 }
 
-/// Returns the byte ranges of the pages that differ.
-fn changed_ranges(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
+/// Moves the spare file to `path`, and opens it for writing and for reading from the disk.
+fn reuse(spare: &Path, path: &Path) -> io::Result<(File, Option<UncachedFile>)> {
+    // Before Linux 5.19, Landlock denies every move to another directory (`landlock(7)`).
+    if durable_file::rename(spare, path).is_err() {
+        durable_file::remove_file_if_exists(spare)?;
+        return Ok((durable_file::create(path)?, None));
+    }
+    // The old name must not survive a crash as a second link to a published backup.
+    spare.parent().map_or(Ok(()), durable_file::sync_dir)?;
+    Ok((
+        durable_file::open_to_overwrite(path)?,
+        Some(UncachedFile::open(path).map_err(io::Error::other)?),
+    ))
+}
+
+/// Returns the byte ranges of the pages that differ, including gaps of up to `max_gap_pages`.
+fn changed_ranges(new: &[u8], old: &[u8], max_gap_pages: usize) -> Vec<(usize, usize)> {
     let mut ranges: Vec<(usize, usize)> = Vec::new();
     for (number, page) in new.chunks(PAGE_BYTES).enumerate() {
         let start = number * PAGE_BYTES;
@@ -295,7 +342,7 @@ fn changed_ranges(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
             continue;
         }
         match ranges.last_mut() {
-            Some((_, last)) if start - *last <= SMALL_GAP_PAGES * PAGE_BYTES => *last = end,
+            Some((_, last)) if start - *last <= max_gap_pages * PAGE_BYTES => *last = end,
             _ => ranges.push((start, end)),
         }
     }
@@ -318,6 +365,7 @@ mod tests {
 
     #[test]
     fn changed_ranges_merge_small_gaps() {
+        let changed_ranges = |new: &[u8], old: &[u8]| changed_ranges(new, old, SMALL_GAP_PAGES);
         let old = vec![0u8; 16 * PAGE_BYTES];
         let mut new = old.clone();
         assert_eq!(changed_ranges(&new, &old), []);

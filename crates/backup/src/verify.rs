@@ -1,7 +1,8 @@
 //! Verifies a snapshot: the bytes on disk, every page, every record and, once a day, its HashKV.
 //!
 //! The written data is first compared with the disk. The remaining checks then read from the page
-//! cache where possible. A disk that caches writes and loses them later cannot be detected.
+//! cache where possible, which for a copy means from etcd's own file. A disk that caches writes and
+//! loses them later cannot be detected.
 //!
 //! Every backup is checked in full. Unchanged pages could inherit the previous result, but the hash
 //! and the key and record counts in the metadata need every record. Per GiB, the checks take 0.4 s
@@ -10,10 +11,12 @@
 use crate::error::{BackupRunError, Result, write_error};
 use crate::persistent_state::PersistentRunState;
 use crate::read_back;
+use crate::snapshot_source::db_file::CopiedFile;
 use crate::snapshot_writer::WrittenSnapshot;
 use disk::progress::SharedMonitor;
 use disk::{DiskWatchdog, scratch_file};
 use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
+use etcd_file::ReadAt;
 use etcd_file::check::{DatabaseFileKind, check_and_capture};
 use etcd_file::finding::Severity;
 use etcd_file::mvcc::{CapturedKeyValues, ContentSummary};
@@ -48,11 +51,12 @@ pub(crate) fn read_back_and_check(
     path: &Path,
     data_bytes: u64,
     written: &WrittenSnapshot,
+    copied: Option<&CopiedFile>,
     monitor: &SharedMonitor,
 ) -> Result<SnapshotCheckOutcome> {
     let read_back =
         read_back::compare_blocks(path, &written.blocks, &written.written_blocks, &**monitor)?;
-    let checked = check_content(path, data_bytes, monitor);
+    let checked = check_content(path, data_bytes, copied, monitor);
     if matches!(
         checked,
         Err(BackupRunError::Damaged { .. } | BackupRunError::Check(_)) | Ok((_, Some(_)))
@@ -78,13 +82,17 @@ pub(crate) fn read_back_and_check(
 fn check_content(
     path: &Path,
     data_bytes: u64,
+    copied: Option<&CopiedFile>,
     monitor: &SharedMonitor,
 ) -> Result<(ContentSummary, Option<String>)> {
     monitor.step("verify", data_bytes);
     let file = open(path)?;
     let data = LengthLimitedFile::new(&file, data_bytes);
+    let cached = copied.map(|copied| copied.cached(&data));
     let checked = check_and_capture(
-        &data,
+        cached
+            .as_ref()
+            .map_or(&data as &dyn ReadAt, |cached| cached),
         DatabaseFileKind::Snapshot,
         CapturedKeyValues::for_keys(cluster_namespace_keys()),
         // The run's own directory is writable.
@@ -95,6 +103,9 @@ fn check_content(
         FileAccessError::Cancelled => BackupRunError::Stopped,
         failure => BackupRunError::Check(failure),
     })?;
+    if let Some(copied) = copied {
+        copied.check_used_pages(&checked.used_pages)?;
+    }
     if let Some(bytes) = checked.logical_bytes.filter(|bytes| *bytes != data_bytes) {
         return Err(BackupRunError::Truncated {
             received_bytes: data_bytes,
@@ -179,8 +190,8 @@ pub(crate) struct DailyHashCheck<'c> {
     pub(crate) snapshot: &'c Path,
     pub(crate) data_bytes: u64,
     pub(crate) summary: &'c ContentSummary,
-    /// An incomplete snapshot is not compared, because it is certain to differ.
-    pub(crate) is_complete: bool,
+    /// Whether this snapshot is worth the one comparison of the day.
+    pub(crate) is_eligible: bool,
     pub(crate) now: Timestamp,
     pub(crate) monitor: &'c SharedMonitor,
 }
@@ -210,7 +221,7 @@ impl DailyHashCheck<'_> {
         let (repository, status, now) = (self.repository.clone(), self.status.clone(), self.now);
         let read = move || last_compared(&repository, &status, now);
         let last = self.disk.run("reading .notes.json", read).await??;
-        if !self.is_complete || !is_comparison_due(last, self.status, self.peers, now) {
+        if !self.is_eligible || !is_comparison_due(last, self.status, self.peers, now) {
             return Ok(HashCheckOutcome {
                 at: last,
                 is_equal: false,
@@ -220,9 +231,9 @@ impl DailyHashCheck<'_> {
         // Save first, so that the member is asked at most once a day even if the run fails.
         let (repository, key) = (self.repository.clone(), member_key(self.status));
         let save = move || {
-            let mut state = PersistentRunState::load(&repository);
-            state.compared.insert(key, now);
-            state.save(&repository)
+            PersistentRunState::update(&repository, |state| {
+                state.compared.insert(key, now);
+            })
         };
         if let Err(error) = self.disk.run("writing .notes.json", save).await? {
             // Without the saved time, every run would ask the member again.

@@ -5,18 +5,26 @@
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The log may use a tenth of the free space above the reserve, counting its own size as free.
+/// Even on a crowded disk, the log may use a tenth of the free space above the reserve, counting its
+/// own size as free.
 const FREE_SPACE_DIVISOR: u64 = 10;
 const MAX_BYTES: u64 = 4 << 30;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// A shortage costs history only if it lasts more than two days.
 const TRACKED_DAYS: usize = 3;
 
-/// Returns the budget that the current free space alone would allow.
+/// Returns the budget that the current free space alone would allow. `share_bytes` is what the
+/// backups leave to the log.
 #[must_use]
-pub fn budget_for_free_space(free_above_reserve_bytes: u64, log_bytes: u64) -> u64 {
+pub fn budget_for_free_space(
+    free_above_reserve_bytes: u64,
+    log_bytes: u64,
+    share_bytes: u64,
+) -> u64 {
     let usable = free_above_reserve_bytes.saturating_add(log_bytes);
-    (usable / FREE_SPACE_DIVISOR).min(MAX_BYTES)
+    (usable / FREE_SPACE_DIVISOR)
+        .max(share_bytes)
+        .min(MAX_BYTES)
 }
 
 /// The log's disk budget, tracked as the highest limit on each of the last few days.
@@ -78,10 +86,10 @@ mod tests {
         for (shortage_h, wanted) in [(0, 100), (1, 100), (24, 100), (47, 100), (72, 1)] {
             let mut limits = RollingDiskBudget::new(0);
             for at in 0..30 {
-                limits = limits.with_sample(hour(at), budget_for_free_space(1000 * MIB, 0));
+                limits = limits.with_sample(hour(at), budget_for_free_space(1000 * MIB, 0, 0));
             }
             for at in 30..30 + shortage_h {
-                limits = limits.with_sample(hour(at), budget_for_free_space(9 * MIB, MIB));
+                limits = limits.with_sample(hour(at), budget_for_free_space(9 * MIB, MIB, 0));
             }
             assert_eq!(limits.max_bytes(), wanted * MIB, "{shortage_h}");
         }
@@ -90,7 +98,7 @@ mod tests {
     #[test]
     fn initial_budget_covers_existing_log() {
         let limits = RollingDiskBudget::new(80 * MIB)
-            .with_sample(hour(0), budget_for_free_space(0, 80 * MIB));
+            .with_sample(hour(0), budget_for_free_space(0, 80 * MIB, 0));
         assert_eq!(limits.max_bytes(), 90 * MIB);
     }
 

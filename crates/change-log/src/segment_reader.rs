@@ -1,6 +1,7 @@
 //! Reads a segment's header and records.
 
 use crate::SegmentName;
+use crate::record::LogRecordKind;
 use crate::record::{LogRecord, MAX_RECORD_BYTES, RecordLocation};
 use crate::segment_header::{SegmentHeader, TimestampedRevision, VERSION};
 use crate::segment_writer::{FOOTER_BYTES, FOOTER_HEAD, MAGIC};
@@ -144,6 +145,20 @@ impl<'f> Segment<'f> {
     pub fn verify(&self) -> Result<(), SegmentError> {
         let mut blocks = self.blocks.iter();
         blocks.try_for_each(|block| block.read_packed(&*self.file).map(drop))
+    }
+
+    /// Decodes every record, and returns whether none had a value too large to be recorded.
+    /// `progress` is called for each.
+    pub fn has_all_values(&self, progress: &dyn Fn()) -> Result<bool, SegmentError> {
+        let mut records = self.records(b"")?;
+        while let Some(record) = records.current() {
+            if matches!(record.kind, LogRecordKind::PutWithoutValue) {
+                return Ok(false);
+            }
+            records.advance()?;
+            progress();
+        }
+        Ok(true)
     }
 
     /// Decompresses a block. Returns no bytes if `index` is past the end.

@@ -65,6 +65,8 @@ reasons! {
     DrillRecovered,
     /// Recorded changes did not match a backup.
     ChangeLogMismatch,
+    /// A copy of etcd's database file did not match the member.
+    FileCopyMismatch,
     DefaultBackupCreated,
     /// The operator recreated a `Backup` with its previous settings, because its CRD changed.
     BackupRecreated,

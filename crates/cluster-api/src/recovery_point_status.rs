@@ -18,6 +18,9 @@ pub struct RecoveryPointStatus {
     pub worst_since: String,
     /// What the node's own disk can restore.
     pub local: MeasuredRecoveryPoint,
+    /// The length of the unbroken period up to the local recovery point that can be restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window_seconds: Option<i64>,
     /// What the node's uploads can restore. Events, Leases and status updates can be up to two
     /// minutes older.
     pub offsite: MeasuredRecoveryPoint,

@@ -281,6 +281,9 @@ pub struct NodeBackupStatus {
     /// The hourly and daily backups that the node retains in addition to the most recent ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryStatus>,
+    /// A warning that is set after a copy of etcd's database file did not match the member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_copy_mismatch: Option<String>,
     /// The state of the node's change log. It is omitted if the node has no change log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_log: Option<ChangeLogStatus>,

@@ -61,6 +61,15 @@ pub fn create(path: &Path) -> io::Result<File> {
     os::fs::create_private(path)
 }
 
+/// Opens an existing file in order to overwrite parts of it. Does not follow a symlink.
+pub fn open_to_overwrite(path: &Path) -> io::Result<File> {
+    fault_point()?;
+    os::fs::nonblocking_no_follow()
+        .read(true)
+        .write(true)
+        .open(path)
+}
+
 /// Copies an executable atomically.
 pub fn copy_executable(source: &RegularFile, destination: &Path) -> io::Result<()> {
     let mut partial = destination.as_os_str().to_owned();

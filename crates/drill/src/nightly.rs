@@ -9,7 +9,7 @@ use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use etcd_client::{ConnectionConfig, MemberClient};
 use host::memory_guard::unused_limit_bytes;
-use repository::directory::{FilesystemSpace, Repository, RepositoryEntry};
+use repository::directory::{Repository, RepositoryEntry};
 use repository::logbook::drill_event::DrillEvent;
 use repository::timeline::PointInTime;
 use restore::{BackupSource, Resolver, restorable_ranges};
@@ -110,7 +110,7 @@ impl NightlyDrill<'_> {
             .filter(|_| self.subject == DrillSubject::OldestBackup)
             .unwrap_or(newest);
         self.check_resources(
-            repository.space()?,
+            &repository,
             record.snapshot.size_bytes.max(newest.1.snapshot.size_bytes),
         )?;
         durable_file::create_dir(&self.root.join(SCRATCH_DIR))?;
@@ -135,18 +135,26 @@ impl NightlyDrill<'_> {
         Ok((self.root.join(name), None))
     }
 
-    fn check_resources(&self, space: FilesystemSpace, db_bytes: u64) -> Result<(), Box<dyn Error>> {
+    fn check_resources(
+        &self,
+        repository: &Repository,
+        db_bytes: u64,
+    ) -> Result<(), Box<dyn Error>> {
         let for_job = |bytes| self.request_job.map_or(0, |_| bytes);
         // The drill must cause neither disk pressure nor the removal of backups, even if the server
         // takes one meanwhile.
         let needed = db_bytes
             .saturating_mul(2)
             .saturating_add(for_job(WAL_BYTES));
-        let left = FilesystemSpace {
-            free_bytes: space.free_bytes.saturating_sub(needed),
-            ..space
-        };
-        if !left.has_space_for(db_bytes, self.reserve_bytes) || !left.has_space_for_tiers(db_bytes)
+        let for_backup = db_bytes.saturating_sub(repository.spare_bytes());
+        let space = repository.space()?;
+        let floor_bytes = space
+            .budget(self.root, self.reserve_bytes, db_bytes)
+            .floor_bytes;
+        if space.free_bytes
+            < floor_bytes
+                .saturating_add(needed)
+                .saturating_add(for_backup)
         {
             return Err(format!("the backup disk has only {} free", size(space.free_bytes)).into());
         }

@@ -15,4 +15,5 @@ pub mod schedule;
 pub mod scrub;
 pub mod select_latest;
 pub mod size_parser;
+pub mod source_selection;
 pub mod time_parser;

@@ -91,7 +91,8 @@ pub struct BackupMetadata {
     /// The backup with which the snapshot shares its unchanged pages, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares_pages_with: Option<String>,
-    /// The part of the snapshot that is not shared. Absent if nothing is shared.
+    /// The part of the snapshot that was written, if the rest is shared or was already in a reused
+    /// file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_bytes: Option<u64>,
     /// The random ID of the repository in which the backup was taken. Absent in older metadata.

@@ -7,6 +7,7 @@ pub mod change_log;
 pub mod directory;
 pub mod logbook;
 pub mod prune;
+pub mod recovery_window;
 pub mod status;
 pub mod timeline;
 pub mod transfer;

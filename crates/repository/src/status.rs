@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 pub struct RepositoryStatus {
     /// The entries of each etcd instance, newest first.
     pub entries: Vec<BackupListRow>,
-    /// The disk space that the backups use together.
+    /// The disk space that the backups use together, including the spare file.
     pub used_bytes: u64,
 }
 
@@ -37,7 +37,9 @@ impl RepositoryStatus {
         let mut ours = entries.clone();
         ours.retain(|entry| !matches!(entry.kind, RepositoryEntryKind::Foreign));
         let usage = DiskUsage::measure(repository, &ours, &|| ());
-        self.used_bytes = self.used_bytes.saturating_add(usage.used_bytes());
+        self.used_bytes = self
+            .used_bytes
+            .saturating_add(usage.used_bytes() + repository.spare_bytes());
         let row = |entry| BackupListRow::new(entry, etcd.clone(), &usage);
         self.entries.extend(entries.into_iter().map(row));
         Ok(())

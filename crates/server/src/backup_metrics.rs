@@ -81,6 +81,21 @@ impl ServerStatus {
                 ([("reason", reason.name())], ConstCounter::new(count))
             }),
         )?;
+        out.family(
+            "snapshots",
+            "Total number of verified snapshots, by source and the reason it was chosen",
+            attempts.sources.iter().map(|((source, reason), count)| {
+                (
+                    [("source", source.as_str()), ("reason", reason.as_str())],
+                    ConstCounter::new(*count),
+                )
+            }),
+        )?;
+        out.gauge(
+            "file_copy_mismatch",
+            "Whether a copy of etcd's database file did not match the member",
+            flag(self.inventory.file_copy_mismatch.is_some()),
+        )?;
         out.gauge(
             "consecutive_failures",
             "Number of failed backup runs since the last successful one",

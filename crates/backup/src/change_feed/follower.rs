@@ -89,6 +89,10 @@ impl ChangeFeedConnection {
         })
     }
 
+    pub fn db_bytes(&self) -> u64 {
+        self.status.db_bytes
+    }
+
     /// Continues the log with a watch that replays the missed changes. Fails if too many are
     /// missing; see [`ChangeLogError::requires_snapshot`].
     pub async fn replay(self) -> Result<ChangeFeedFollower, ChangeLogError> {

@@ -7,9 +7,9 @@
 use crate::error::BackupRunError;
 use crate::reclaim_space::SpaceGuard;
 use crate::settings::ChangeFeedSettings;
-use crate::snapshot_source::SnapshotProvider;
 use crate::snapshot_source::defrag_detector::DefragmentationDetector;
 use crate::snapshot_source::stream::StreamSource;
+use crate::snapshot_writer::InitialContent;
 use change_log::IngestStart;
 use disk::progress::SharedMonitor;
 use disk::regular_file::RegularFile;
@@ -109,7 +109,9 @@ impl CatchUpSnapshot {
         let name = format!("{TEMP_PREFIX}snapshot-{}", origin.at.as_nanosecond());
         let temporary = TempFileGuard(log.dir().join(name));
         let (path, disk) = (temporary.0.clone(), &self.disk);
-        source.take(disk, &path, None, &self.space, monitor).await?;
+        source
+            .take(disk, &path, InitialContent::Empty, &self.space, monitor)
+            .await?;
         let read = move |monitor: &SharedMonitor| {
             let file = RegularFile::open(&path).map_err(io::Error::other);
             let file = file.map_err(ChangeLogError::io("read", &path))?;

@@ -1,314 +1,218 @@
-//! Takes a snapshot from the member's database file while the member holds a read transaction.
-//!
-//! A snapshot stream starts with the meta pages of a read transaction. While the stream is open,
-//! bbolt does not modify that transaction's pages, and the stream is merely a copy of the file
-//! (etcd-io/bbolt: `tx.go`, `WriteTo`). This source therefore pauses the stream after the meta
-//! pages and reads the rest from the file. Pages outside the transaction can change meanwhile, but
-//! they are free pages in the snapshot.
-//!
-//! The stream is then canceled, which etcd counts as a failed request (see [`super::stream`]). That
-//! is unavoidable when ending it early, so this source is used only on request.
-//!
-//! The file is opened read-only and never locked, because etcd holds the lock.
+//! Takes a snapshot from the member's database file. [`etcd_file::live_copy`] shows that the copy is
+//! one transaction, and this module that the transaction is the member's current state.
 //!
 //! A reflink of the live file would be worse. It makes etcd's writes copy-on-write: one 9 GiB
 //! backup took its file from 3 extents to 2,287. Cloning also blocks writes for 20 µs per extent.
 
-use super::defrag_detector::DefragmentationDetector;
-use super::{CapturedSnapshot, SnapshotProvider, stream_time_limit};
-use crate::error::BackupRunError;
-use crate::reclaim_space::SpaceGuard;
-use crate::reflink_base::BaseSnapshot;
+use super::CapturedSnapshot;
+use crate::error::{BackupRunError, Result, abandon_copy, check_not_stopped};
+use crate::persistent_state::PersistentRunState;
 use crate::snapshot_writer::SnapshotWriter;
-use disk::DiskWatchdog;
-use disk::progress::{ProgressMonitor, SharedMonitor};
-use disk::regular_file::RegularFile;
-use etcd_client::channel::WINDOW_BYTES;
-use etcd_client::{MemberClient, SnapshotStream};
+use disk::progress::ProgressMonitor;
+use disk::scratch_file;
+use etcd_client::MemberStatus;
 use etcd_file::ReadAt;
-use etcd_file::bolt::BoltFile;
+use etcd_file::bolt::{Bitmap, BoltFile};
+use etcd_file::live_copy::{
+    CompactionMarkers, LiveCopy, LiveCopyError, PreparedCopy, UnprovenPages,
+};
 use etcd_file::new_cluster::DatabaseInfo;
-use policy::metadata::SnapshotSource;
+use policy::source_selection::StreamReason;
+use repository::directory::LockedRepository;
 use restore::rewrite_database::read_database_info;
 use ring::digest::{Context, SHA256};
-use std::io;
-use std::ops::ControlFlow;
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use text::display::hex;
-use tonic::codegen::Bytes;
 
-/// Enough for both meta pages at the largest page size.
-const META_PAGES_BYTES: usize = 128 << 10;
-/// More than flow control lets a member send ahead. Receiving more than this shows that the
-/// transaction was still open.
-const MAX_IN_FLIGHT_BYTES: u64 = 2 * WINDOW_BYTES as u64;
-/// The stream of a smaller database could end before the file is read.
-pub(crate) const MIN_DB_BYTES: u64 = 2 * MAX_IN_FLIGHT_BYTES;
-/// Reads are kept short, because on some filesystems they block etcd's writes.
-const READ_BYTES: usize = 256 << 10;
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(120);
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) struct FileSource<'m> {
-    pub(crate) db: PathBuf,
-    /// The member that is expected to own `db`.
-    pub(crate) member: &'m MemberClient,
-    pub(crate) member_id: u64,
-    pub(crate) db_bytes: u64,
-    /// Aborts the copy, because defragmentation would block on the transaction.
-    pub(crate) defragmentation: &'m DefragmentationDetector,
+/// A database file that is ready for a transaction to be captured.
+pub(crate) struct PreparedFile {
+    db: PathBuf,
+    prepared: PreparedCopy<File, File>,
 }
 
-impl SnapshotProvider for FileSource<'_> {
-    const KIND: SnapshotSource = SnapshotSource::File;
-
-    async fn take(
-        &self,
-        disk: &DiskWatchdog,
-        path: &Path,
-        base: Option<Arc<BaseSnapshot>>,
-        space: &SpaceGuard,
-        monitor: &SharedMonitor,
-    ) -> Result<CapturedSnapshot, BackupRunError> {
-        let start = Instant::now();
-        let (transaction, database) = self.begin(disk).await?;
-        let cancelable = Arc::new(CancelableMonitor {
-            monitor: monitor.clone(),
-            is_canceled: AtomicBool::new(false),
-        });
-        let copy_monitor: SharedMonitor = cancelable.clone();
-        let (db, path, space) = (self.db.clone(), path.to_path_buf(), space.clone());
-        let db_bytes = self.db_bytes;
-        let copy = move |monitor: &SharedMonitor| {
-            let writer = SnapshotWriter::create(&path, db_bytes, base, space)?;
-            database.copy(&db, writer, start, &**monitor)
-        };
-        let mut copying = pin!(disk.run_with_progress("copying the database", &copy_monitor, copy));
-        let captured = tokio::select! {
-            captured = &mut copying => captured??,
-            () = self.defragmentation.wait_for_start() => {
-                // Release the member first, in case the disk hangs.
-                drop(transaction);
-                cancelable.is_canceled.store(true, Ordering::Relaxed);
-                let _ = copying.await;
-                return Err(BackupRunError::Defragmentation);
-            }
-        };
-        transaction.confirm_still_open().await?;
-        Ok(captured)
-    }
-}
-
-impl FileSource<'_> {
-    /// Starts a read transaction on the member, and opens the database as of that transaction.
-    async fn begin(
-        &self,
-        disk: &DiskWatchdog,
-    ) -> Result<(HeldTransaction, TransactionView), BackupRunError> {
-        let (transaction, metas) = tokio::select! {
-            held = HeldTransaction::begin(self.member) => held?,
-            () = self.defragmentation.wait_for_start() => return Err(BackupRunError::Defragmentation),
-        };
-        let db = self.db.clone();
-        let open = move || {
-            let database = TransactionView::open(&db, metas)?;
-            let info = read_database_info(&database, &db).map_err(|error| unusable(&db, error))?;
-            Ok::<_, BackupRunError>((database, info))
-        };
-        let (database, info) = disk.run("opening the database", open).await??;
-        self.check(&info).await?;
-        Ok((transaction, database))
-    }
-
-    /// Checks that the file is the member's current database. A pod can still see a directory that
-    /// was moved after the pod started.
-    async fn check(&self, info: &DatabaseInfo) -> Result<(), BackupRunError> {
-        let membership = info.membership.as_ref();
-        let members = membership.map_or(&[][..], |membership| &membership.members);
-        let id = self.member_id;
-        // A newly started member has not written its member list yet.
-        if !members.is_empty() && !members.iter().any(|member| member.id == id) {
-            let problem = format!(
-                "the file belongs to another cluster (member {id:x} is not in its member \
-                 list); check --data-dir"
-            );
-            return Err(unusable(&self.db, problem));
-        }
-        let revision = info.current_revision;
-        let status = self.member.status().await?;
-        let index = info.consistent_index.unwrap_or_default();
-        if revision > status.revision || (status.applied_index > 0 && index > status.applied_index)
-        {
-            return Err(unusable(
-                &self.db,
-                "the file contains newer data than the running etcd member. It may belong to \
-                 another data directory or be left over from before a restore. Check --data-dir",
-            ));
-        }
-        Ok(())
-    }
-}
-
-/// `problem` becomes a metric label, so it must not contain numbers that vary between runs.
-fn unusable(db: &Path, problem: impl ToString) -> BackupRunError {
-    BackupRunError::UnusableFile {
-        db: db.into(),
-        problem: problem.to_string(),
-    }
-}
-
-/// A read transaction on the member, held open by a paused snapshot stream.
-struct HeldTransaction {
-    stream: SnapshotStream,
-    received_bytes: u64,
-}
-
-impl HeldTransaction {
-    /// Starts the stream, and also returns its first bytes.
-    async fn begin(member: &MemberClient) -> Result<(Self, Vec<u8>), BackupRunError> {
-        let mut held = HeldTransaction {
-            stream: member.snapshot().await?,
-            received_bytes: 0,
-        };
-        let mut metas = Vec::new();
-        while metas.len() < META_PAGES_BYTES {
-            metas.extend_from_slice(&held.next().await?);
-        }
-        Ok((held, metas))
-    }
-
-    async fn next(&mut self) -> Result<Bytes, BackupRunError> {
-        let chunk = self
-            .stream
-            .next()
-            .await?
-            .ok_or_else(|| BackupRunError::Truncated {
-                received_bytes: self.received_bytes,
-                problem: "the database file had not been fully copied yet".into(),
-            })?;
-        self.received_bytes += chunk.len() as u64;
-        Ok(chunk)
-    }
-
-    /// Confirms that the transaction is still open by reading more than the member could send
-    /// ahead.
-    async fn confirm_still_open(mut self) -> Result<(), BackupRunError> {
-        while self.received_bytes <= MAX_IN_FLIGHT_BYTES {
-            self.next().await?;
-        }
-        Ok(())
-    }
-}
-
-/// The database file, overlaid with the meta pages of a transaction.
-struct TransactionView {
-    metas: Vec<u8>,
-    file: RegularFile,
-}
-
-impl TransactionView {
-    fn open(db: &Path, streamed: Vec<u8>) -> Result<Self, BackupRunError> {
-        let file = RegularFile::open(db).map_err(|error| unusable(db, error))?;
-        let on_disk = BoltFile::open(&file).map_err(|error| unusable(db, error))?;
-        let newest = on_disk.meta().txid;
-        let mut database = TransactionView {
-            metas: streamed,
-            file,
-        };
-        let bolt = BoltFile::open(&database).map_err(|error| unusable(db, error))?;
-        let meta = bolt.meta();
-        if newest < meta.txid {
-            return Err(unusable(
-                db,
-                "the file is older than the database that the member is using; check --data-dir",
-            ));
-        }
-        let bytes = 2 * meta.page_size as usize;
-        database.metas.truncate(bytes);
-        Ok(database)
-    }
-
-    fn copy(
-        &self,
-        db: &Path,
-        mut writer: SnapshotWriter,
-        start: Instant,
+impl PreparedFile {
+    /// Waits for the end of any compaction, then reads the whole file.
+    pub(crate) fn new(
+        db: PathBuf,
+        file: File,
+        repository: &LockedRepository,
         monitor: &dyn ProgressMonitor,
-    ) -> Result<CapturedSnapshot, BackupRunError> {
-        let bolt = BoltFile::open(self).map_err(|error| unusable(db, error))?;
-        let data_bytes = bolt.logical_bytes();
+    ) -> Result<Self> {
+        // etcd may be waiting for the same disk.
+        os::storage::disable_readahead(&file);
+        monitor.step("prepare", file.size_bytes().unwrap_or_default());
+        wait_for_compaction(&file, repository, monitor)?;
+        let scratch = scratch_file::create_file(repository.root())
+            .map_err(|error| abandon_copy(StreamReason::NoScratchFile, error))?;
+        let prepared = PreparedCopy::new(file, scratch, &mut |bytes| monitor.advance(bytes))?;
+        Ok(PreparedFile { db, prepared })
+    }
+
+    /// Returns whether the member commits within `timeout`. A commit includes everything that the
+    /// member had applied when this was called (etcd-io/etcd: `server/storage/backend/batch_tx.go`).
+    pub(crate) fn wait_for_commit(&self, timeout: Duration) -> Result<bool> {
+        let newest = || {
+            BoltFile::open(self.prepared.file())
+                .ok()
+                .map(|bolt| bolt.meta().txid)
+        };
+        let (start, before) = (Instant::now(), newest());
+        while start.elapsed() < timeout {
+            std::thread::sleep(COMMIT_POLL_INTERVAL);
+            if before.is_some() && newest() > before {
+                return Ok(true);
+            }
+            ensure_not_replaced(self.prepared.file(), &self.db)?;
+        }
+        Ok(false)
+    }
+
+    pub(crate) fn capture(self) -> Result<CapturedFile> {
+        let live = self.prepared.capture()?;
+        // After a snapshot from the leader, etcd commits once more to the replaced file, and stores
+        // the new Raft index with the old keys (`applySnapshot` in `server/etcdserver/server.go`).
+        ensure_not_replaced(live.file(), &self.db)?;
+        let info = read_database_info(&live.view(), &self.db)
+            .map_err(|error| abandon_copy(StreamReason::Unsupported, error))?;
+        Ok(CapturedFile { live, info })
+    }
+}
+
+fn ensure_not_replaced(file: &File, db: &Path) -> Result<()> {
+    if os::node::is_same_file(file, db).unwrap_or(false) {
+        return Ok(());
+    }
+    Err(abandon_copy(
+        StreamReason::Interrupted,
+        format!("{} was replaced", db.display()),
+    ))
+}
+
+fn wait_for_compaction(
+    file: &File,
+    repository: &LockedRepository,
+    monitor: &dyn ProgressMonitor,
+) -> Result<()> {
+    let (start, stalled) = (
+        Instant::now(),
+        PersistentRunState::load(repository).stalled_compaction,
+    );
+    loop {
+        let is_late = start.elapsed() > COMPACTION_TIMEOUT;
+        match CompactionMarkers::read(file) {
+            Ok(markers) if !markers.is_compacting() => return Ok(()),
+            Ok(markers) if is_late || stalled == Some(markers) => {
+                // If this fails, the next run merely waits again.
+                let _ = PersistentRunState::update(repository, |state| {
+                    state.stalled_compaction = Some(markers)
+                });
+                return Err(abandon_copy(
+                    StreamReason::Compacting,
+                    format!("it started more than {}s ago", COMPACTION_TIMEOUT.as_secs()),
+                ));
+            }
+            Ok(_) => {}
+            Err(error) => return Err(LiveCopyError::from(error).into()),
+        }
+        check_not_stopped(monitor)?;
+        std::thread::sleep(COMPACTION_POLL_INTERVAL);
+    }
+}
+
+/// A transaction of the database file.
+pub(crate) struct CapturedFile {
+    live: LiveCopy<File, File>,
+    info: DatabaseInfo,
+}
+
+impl CapturedFile {
+    /// Checks the transaction against the cluster's revision before it, and the member's status
+    /// after it.
+    pub(crate) fn check_owner(&self, agreed: i64, status: &MemberStatus) -> Result<()> {
+        let mut members = self
+            .info
+            .membership
+            .iter()
+            .flat_map(|membership| &membership.members);
+        let problem = if !members.any(|member| member.id == status.member_id) {
+            "the member is not in its member list"
+        } else if self.info.current_revision < agreed {
+            "it lacks writes that the member has acknowledged"
+        } else if self.info.current_revision > status.revision
+            || self.info.consistent_index > Some(status.applied_index)
+        {
+            "it has newer data than the member"
+        } else {
+            return Ok(());
+        };
+        Err(abandon_copy(
+            StreamReason::OtherFile,
+            format!("{problem}; check --data-dir"),
+        ))
+    }
+
+    pub(crate) fn copy(
+        self: Arc<Self>,
+        mut writer: SnapshotWriter,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<(CapturedSnapshot, CopiedFile)> {
+        let data_bytes = self.live.size_bytes();
         monitor.step("file", data_bytes);
-        let time_limit = stream_time_limit(data_bytes);
         let mut digest = Context::new(&SHA256);
-        let mut waited_for_disk = Duration::ZERO;
-        let mut buffer = vec![0; READ_BYTES];
-        let mut at = 0;
-        while at < data_bytes {
-            let bytes = (READ_BYTES as u64).min(data_bytes - at);
-            let chunk = buffer.get_mut(..bytes as usize).unwrap_or_default();
-            let read = self.read_exact_at(chunk, at);
-            read.map_err(|error| unusable(db, format!("at offset {at}: {error}")))?;
+        let unproven = self.live.copy(|chunk| {
             digest.update(chunk);
-            let writing_since = Instant::now();
             writer.write(chunk)?;
-            waited_for_disk += writing_since.elapsed();
-            at += bytes;
-            if monitor.advance(bytes).is_break() {
+            if monitor.advance(chunk.len() as u64).is_break() {
                 return Err(BackupRunError::Stopped);
             }
-            if start.elapsed() > time_limit {
-                return Err(BackupRunError::TooSlow {
-                    received_bytes: at,
-                    took: start.elapsed(),
-                    waited_for_disk,
-                });
-            }
-        }
+            Ok(())
+        })?;
+        enforce(self.live.confirm())?;
         let trailer = digest.clone().finish();
         writer.write(trailer.as_ref())?;
         digest.update(trailer.as_ref());
-        let written = writer.finish()?;
-        Ok(CapturedSnapshot {
+        let snapshot = CapturedSnapshot {
             data_bytes,
             file_sha256: hex(digest.finish().as_ref()),
-            written: Arc::new(written),
-        })
+            written: Arc::new(writer.finish()?),
+        };
+        Ok((
+            snapshot,
+            CopiedFile {
+                source: self,
+                unproven,
+            },
+        ))
     }
 }
 
-impl ReadAt for TransactionView {
-    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        let streamed = usize::try_from(offset).ok();
-        let streamed = streamed.and_then(|offset| self.metas.get(offset..));
-        let streamed = streamed.unwrap_or_default();
-        let (head, rest) = buf.split_at_mut(streamed.len().min(buf.len()));
-        head.copy_from_slice(streamed.get(..head.len()).unwrap_or_default());
-        self.file.read_exact_at(rest, offset + head.len() as u64)
+/// What verification needs to know about a copy.
+pub(crate) struct CopiedFile {
+    source: Arc<CapturedFile>,
+    unproven: UnprovenPages,
+}
+
+impl CopiedFile {
+    pub(crate) fn cached<'c>(&'c self, copy: &'c dyn ReadAt) -> impl ReadAt + 'c {
+        self.source.live.as_cache_of(copy, &self.unproven)
     }
 
-    fn size_bytes(&self) -> io::Result<u64> {
-        Ok(self.file.size_bytes())
+    pub(crate) fn check_used_pages(&self, used_pages: &Bitmap) -> Result<()> {
+        enforce(self.unproven.ensure_unused(used_pages))
     }
 }
 
-/// A monitor that can cancel the copy independently of the run.
-struct CancelableMonitor {
-    monitor: SharedMonitor,
-    is_canceled: AtomicBool,
-}
-
-impl ProgressMonitor for CancelableMonitor {
-    fn step(&self, name: &'static str, total_bytes: u64) {
-        self.monitor.step(name, total_bytes);
+/// Debug builds can ignore the checks of a copy, to show that the soak test depends on them.
+fn enforce(check: Result<(), LiveCopyError>) -> Result<()> {
+    if cfg!(debug_assertions) && std::env::var_os("LIFEBOAT_TEST_SKIP_COPY_CHECKS").is_some() {
+        return Ok(());
     }
-
-    fn advance(&self, bytes: u64) -> ControlFlow<()> {
-        if self.is_canceled.load(Ordering::Relaxed) {
-            ControlFlow::Break(())
-        } else {
-            self.monitor.advance(bytes)
-        }
-    }
+    Ok(check?)
 }

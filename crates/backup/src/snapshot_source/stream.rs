@@ -9,18 +9,16 @@
 //! One thread hashes and writes, because more would compete with etcd for CPU. Pages are checked
 //! afterward: they do not arrive in tree order, so a streaming check would have to buffer most.
 
+use super::CapturedSnapshot;
 use super::defrag_detector::DefragmentationDetector;
-use super::{CapturedSnapshot, SnapshotProvider, stream_time_limit};
 use crate::error::{BackupRunError, check_not_stopped};
 use crate::reclaim_space::SpaceGuard;
-use crate::reflink_base::BaseSnapshot;
-use crate::snapshot_writer::SnapshotWriter;
+use crate::snapshot_writer::{InitialContent, SnapshotWriter};
 use disk::progress::SharedMonitor;
 use disk::watchdog::HANG_TIMEOUT;
 use disk::{DiskHangError, DiskWatchdog};
 use etcd_client::{MemberClient, SnapshotStream};
 use etcd_file::snapshot_trailer::{SnapshotTrailer, TRAILER_BYTES};
-use policy::metadata::SnapshotSource;
 use ring::digest::{Context, SHA256};
 use std::path::Path;
 use std::pin::pin;
@@ -47,14 +45,12 @@ pub(crate) struct StreamSource<'m> {
     pub(crate) defragmentation: &'m DefragmentationDetector,
 }
 
-impl SnapshotProvider for StreamSource<'_> {
-    const KIND: SnapshotSource = SnapshotSource::Stream;
-
-    async fn take(
+impl StreamSource<'_> {
+    pub(crate) async fn take(
         &self,
         disk: &DiskWatchdog,
         path: &Path,
-        base: Option<Arc<BaseSnapshot>>,
+        initial: InitialContent,
         space: &SpaceGuard,
         monitor: &SharedMonitor,
     ) -> Result<CapturedSnapshot, BackupRunError> {
@@ -63,7 +59,7 @@ impl SnapshotProvider for StreamSource<'_> {
         let (path, space) = (path.to_path_buf(), space.clone());
         let expected_bytes = self.expected_bytes;
         // Create the file first: once the stream has started, it must be read to its end.
-        let create = move || SnapshotWriter::create(&path, expected_bytes, base, space);
+        let create = move || SnapshotWriter::create(&path, expected_bytes, initial, space);
         let writer = disk.run(WRITING, create).await??;
         check_not_stopped(&**monitor)?;
         let writing = disk.start(WRITING, move || write(writer, batches))?;
@@ -100,6 +96,14 @@ async fn receive(
         let _ = tokio::time::timeout(timing.left_for_member(), drain(&mut stream, monitor)).await;
     }
     forwarded
+}
+
+/// Returns how long a snapshot stream may stay open. Until it closes, the member cannot reuse
+/// pages, so its database grows.
+fn stream_time_limit(db_bytes: u64) -> Duration {
+    const MIN_BYTES_PER_S: u64 = 4 << 20;
+    const GRACE: Duration = Duration::from_secs(60);
+    GRACE + Duration::from_secs(db_bytes / MIN_BYTES_PER_S)
 }
 
 /// The time limit of a stream, and how it was spent.

@@ -5,8 +5,8 @@ pub mod placement;
 pub mod tiered_retention;
 
 use kubernetes_objects::object_selection::key_prefixes_for_kinds;
-use policy::metadata::SnapshotSource;
 use policy::schedule::defrag_window::DefragWindow;
+use policy::source_selection::SourceSetting;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
@@ -44,11 +44,12 @@ pub const SOURCE: &str = "lifeboat.etcd.io/source";
 /// Returns the requested source, or `None` if the annotation is not set.
 pub fn parse_source_annotation(
     annotations: &BTreeMap<String, String>,
-) -> Result<Option<SnapshotSource>, InvalidSetting> {
+) -> Result<Option<SourceSetting>, InvalidSetting> {
     match annotations.get(SOURCE).map(String::as_str) {
         None => Ok(None),
-        Some("auto" | "stream") => Ok(Some(SnapshotSource::Stream)),
-        Some("file") => Ok(Some(SnapshotSource::File)),
+        Some("auto") => Ok(Some(SourceSetting::Auto)),
+        Some("stream") => Ok(Some(SourceSetting::Stream)),
+        Some("file") => Ok(Some(SourceSetting::File)),
         Some(other) => {
             let value = truncate(other);
             Err(InvalidSetting(format!(
@@ -95,9 +96,9 @@ mod tests {
     fn the_annotation_takes_the_values_of_the_flag() {
         let of = |value: &str| parse_source_annotation(&[(SOURCE.into(), value.into())].into());
         assert_eq!(parse_source_annotation(&BTreeMap::new()), Ok(None));
-        assert_eq!(of("auto"), Ok(Some(SnapshotSource::Stream)));
-        assert_eq!(of("stream"), Ok(Some(SnapshotSource::Stream)));
-        assert_eq!(of("file"), Ok(Some(SnapshotSource::File)));
+        assert_eq!(of("auto"), Ok(Some(SourceSetting::Auto)));
+        assert_eq!(of("stream"), Ok(Some(SourceSetting::Stream)));
+        assert_eq!(of("file"), Ok(Some(SourceSetting::File)));
         assert!(
             of("disk")
                 .unwrap_err()

@@ -90,6 +90,11 @@ pub struct NodeOverview {
     /// The state of tiered retention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryStatus>,
+    /// The length of the node's recovery window.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery_window_seconds: Option<i64>,
+    #[serde(skip)]
+    pub file_copy_mismatch: Option<String>,
     /// The newest verified backups.
     pub backups: Vec<NodeBackupEntry>,
     /// The node's backup volume, if it has one.
@@ -302,7 +307,12 @@ impl OverviewInputs {
                 .change_log
                 .as_ref()
                 .and_then(|log| log.mismatch.as_ref());
-            warnings.extend(mismatch.map(|mismatch| format!("{}: {mismatch}", row.node)));
+            warnings.extend(
+                mismatch
+                    .into_iter()
+                    .chain(&row.file_copy_mismatch)
+                    .map(|mismatch| format!("{}: {mismatch}", row.node)),
+            );
         }
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
         warnings.extend(warnings::blocked_upgrade_warning(upgrades, now));
@@ -448,6 +458,8 @@ fn row(observation: &NodeFreshnessInput<'_>, verdict: NodeFreshness) -> NodeOver
         last_verified: status.last_verified,
         problem,
         history: status.history,
+        recovery_window_seconds: status.recovery_point.and_then(|point| point.window_seconds),
+        file_copy_mismatch: status.file_copy_mismatch,
         backups: status.backups,
         volume: status.volume,
         offsite: status.offsite,

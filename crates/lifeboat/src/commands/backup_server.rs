@@ -75,8 +75,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_hourly: Option<u64>,
     /// Also keep the first backup of each day for N days. Set to 0 to disable. Defaults to 7 with
-    /// --type RetentionNumber. On filesystems without reflinks (copy-on-write clones), the default
-    /// keeps only as many as fit in 10% of the disk, or none if --keep-hourly is set
+    /// --type RetentionNumber. When disk space is short, the default keeps fewer and relies on the
+    /// change log for the days in between
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_daily: Option<u64>,
     /// Daily window for automatic defragmentation, such as 02:00-05:00. Uses the schedule's time

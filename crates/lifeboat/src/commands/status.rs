@@ -158,7 +158,9 @@ fn describe_runbook(runbook: Option<&RunbookFreshness>, now: Timestamp) -> Strin
 fn table(overview: &ClusterOverview, now: Timestamp) -> String {
     // Off-site backups are optional.
     let has_copies = overview.nodes.iter().any(|node| node.offsite.is_some());
-    let mut header = vec!["NODE", "STATE", "VERIFIED", "REVISION", "SIZE", "KEPT"];
+    let mut header = vec![
+        "NODE", "STATE", "VERIFIED", "REVISION", "SIZE", "KEPT", "WINDOW",
+    ];
     header.extend(has_copies.then_some("UPLOADED"));
     header.extend(["NEXT", "PROBLEM"]);
     let rows = overview.nodes.iter().map(|node| {
@@ -170,6 +172,7 @@ fn table(overview: &ClusterOverview, now: Timestamp) -> String {
             or_dash(newest.map(|newest| newest.revision.to_string())),
             or_dash(newest.map(|newest| size(newest.size_bytes))),
             node.kept.to_string(),
+            or_dash(node.recovery_window_seconds.map(format_duration)),
         ];
         if has_copies {
             let offsite = node.offsite.as_ref();

@@ -6,6 +6,7 @@ use rustix::process::{self, Pid, PidfdFlags, Resource, Rlimit, Signal};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -82,4 +83,35 @@ pub fn terminate_if(pid: i32, force: bool, is_target: impl FnOnce() -> bool) -> 
         Err(Errno::SRCH) | Ok(()) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns whether another descriptor or memory mapping, in any process, refers to the file. The
+/// kernel grants a write lease only if none does (Linux: `check_conflicting_open` in `fs/locks.c`).
+pub fn is_open_elsewhere(file: &File) -> io::Result<bool> {
+    /// Linux: `include/uapi/asm-generic/fcntl.h`.
+    const F_SETSIG: libc::c_int = 10;
+    let control = |command: libc::c_int, argument: libc::c_int| {
+        // SAFETY: `file` keeps the descriptor open, and the commands below take an integer and
+        // access no memory.
+        #[allow(unsafe_code)]
+        let result = unsafe { libc::fcntl(file.as_raw_fd(), command, argument) };
+        if result < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(())
+    };
+    // Opening a leased file signals the holder. The default, SIGIO, would end this process, while
+    // SIGURG is ignored.
+    control(F_SETSIG, libc::SIGURG)?;
+    match control(libc::F_SETLEASE, libc::F_WRLCK) {
+        Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether `path` still refers to the open file.
+pub fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
+    let open = file.metadata()?;
+    Ok(crate::fs::file_id(path)? == (open.dev(), open.ino()))
 }

@@ -183,3 +183,32 @@ pub fn is_bad_sector(error: &io::Error) -> bool {
 pub fn read_random(bytes: &mut [u8]) -> io::Result<usize> {
     Ok(getrandom(bytes, GetRandomFlags::empty())?)
 }
+
+/// Returns whether the filesystem is known to be local, so that this kernel sees every reader and
+/// writer of a file, and reads always return the latest write.
+pub fn is_local(path: &Path) -> bool {
+    // ext4, ZFS, F2FS and bcachefs (`statfs(2)`)
+    const OTHERS: [i64; 4] = [0xef53, 0x2fc1_2fc1, 0xf2f5_2010, 0xca45_1a4e];
+    rustix::fs::statfs(path)
+        .is_ok_and(|stat| OTHERS.contains(&stat.f_type) || identify(stat).is_some())
+}
+
+/// Returns whether `dir` is the top directory of its filesystem, also when seen through a bind
+/// mount in a container.
+pub fn is_whole_filesystem(dir: &Path) -> bool {
+    let find = || {
+        let dir = dir
+            .canonicalize()
+            .ok()
+            .filter(|dir| is_mount(dir).unwrap_or(true))?;
+        let dir = dir.to_str()?.replace(' ', "\\040");
+        // The fourth field is the mounted directory, and the fifth is the mount point
+        // (`proc_pid_mountinfo(5)`). A ZFS dataset shares its space with the rest of its pool.
+        let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
+        let mount = mounts
+            .lines()
+            .rfind(|line| line.split(' ').nth(4) == Some(&dir))?;
+        Some(mount.split(' ').nth(3)? == "/" && !mount.contains(" - zfs "))
+    };
+    find().unwrap_or(false)
+}

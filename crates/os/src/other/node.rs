@@ -41,3 +41,11 @@ pub fn kill(_pid: i32, _wait: impl Fn()) -> io::Result<()> {
 pub fn terminate_if(_pid: i32, _force: bool, _is_target: impl FnOnce() -> bool) -> io::Result<()> {
     unsupported(FEATURE)
 }
+
+pub fn is_open_elsewhere(_file: &File) -> io::Result<bool> {
+    unsupported(FEATURE)
+}
+
+pub fn is_same_file(_file: &File, _path: &Path) -> io::Result<bool> {
+    unsupported(FEATURE)
+}

@@ -74,3 +74,11 @@ pub fn read_random(bytes: &mut [u8]) -> io::Result<usize> {
     getrandom::fill(bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(bytes.len())
 }
+
+pub fn is_local(_path: &Path) -> bool {
+    false
+}
+
+pub fn is_whole_filesystem(_dir: &Path) -> bool {
+    false
+}

@@ -18,7 +18,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECONDS_PER_HOUR: i64 = 3600;
-const SECONDS_PER_DAY: i64 = 24 * SECONDS_PER_HOUR;
+pub(super) const SECONDS_PER_DAY: i64 = 24 * SECONDS_PER_HOUR;
 
 /// The maximum number of hours or days in a tier.
 pub const MAX_PERIODS: u64 = 100;
@@ -63,67 +63,42 @@ impl TieredRetentionSettings {
 
     /// Resolves the settings to rules. Returns `None` if tiered backups are to be left unchanged.
     ///
-    /// The default applies only with count-based retention and ample free space. It keeps hourly
-    /// and daily backups if backups share pages. Otherwise it keeps only as many daily ones as fit;
-    /// the change log connects them, so every hour remains restorable.
+    /// The defaults apply only with count-based retention. Unless backups share pages, they add only
+    /// daily backups; the change log connects them, so every hour remains restorable.
     #[must_use]
-    pub fn rules(
-        self,
-        policy: RetentionLimit,
-        cost: TieredBackupCost,
-        has_space: bool,
-    ) -> Option<EffectiveTierRules> {
+    pub fn rules(self, policy: RetentionLimit, shares_pages: bool) -> Option<EffectiveTierRules> {
         let TieredRetentionSettings::Kept { hourly, daily } = self else {
             return None;
         };
-        let shares_pages = cost == TieredBackupCost::SharedPages;
-        // Unlimited retention also keeps all tiered backups.
-        if policy == RetentionLimit::None {
-            return None;
-        }
-        let is_by_number = matches!(policy, RetentionLimit::Number(_));
-        let defaults = if is_by_number {
-            RetentionTierCounts::DEFAULT
-        } else {
-            RetentionTierCounts::NONE
+        let defaults = match policy {
+            RetentionLimit::Number(_) => RetentionTierCounts::DEFAULT,
+            RetentionLimit::SizeBytes(_) => RetentionTierCounts::NONE,
+            // Unlimited retention also keeps all tiered backups.
+            RetentionLimit::None => return None,
         };
-        if self == TieredRetentionSettings::DEFAULT {
-            let daily = match cost {
-                TieredBackupCost::SharedPages => defaults.daily,
-                TieredBackupCost::FullBackups { fitting } => fitting.min(defaults.daily),
-            };
-            return Some(EffectiveTierRules {
-                tiers: RetentionTierCounts { daily, ..defaults },
-                added: match (has_space, shares_pages) {
-                    (false, _) => RetentionTierCounts::NONE,
-                    (true, true) => defaults,
-                    (true, false) => RetentionTierCounts { hourly: 0, daily },
-                },
-            });
-        }
-        let defaults = if shares_pages {
-            defaults
-        } else {
-            RetentionTierCounts::NONE
+        let or = |unset: RetentionTierCounts| RetentionTierCounts {
+            hourly: hourly.unwrap_or(unset.hourly),
+            daily: daily.unwrap_or(unset.daily),
         };
-        let tiers = RetentionTierCounts {
-            hourly: hourly.unwrap_or(defaults.hourly),
-            daily: daily.unwrap_or(defaults.daily),
-        };
+        let tiers = or(defaults);
         Some(EffectiveTierRules {
             tiers,
-            added: tiers,
+            added: if shares_pages {
+                tiers
+            } else {
+                or(RetentionTierCounts {
+                    hourly: 0,
+                    ..defaults
+                })
+            },
+            // With shared pages, earlier versions treat both tiers as set if one is.
+            explicit: if shares_pages && self != Self::DEFAULT {
+                tiers
+            } else {
+                or(RetentionTierCounts::NONE)
+            },
         })
     }
-}
-
-/// The disk cost of one tiered backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TieredBackupCost {
-    /// Only its changed pages.
-    SharedPages,
-    /// Its full size. `fitting` backups fit in the share of the disk that the tiers may use.
-    FullBackups { fitting: u64 },
 }
 
 /// The effective rules for tiered retention.
@@ -134,6 +109,8 @@ pub struct EffectiveTierRules {
     /// The tiers into which backups are promoted. Existing backups may exceed these, until a backup
     /// run needs their space.
     pub added: RetentionTierCounts,
+    /// The tiers that the user has set, which are exempt from the disk budget.
+    pub explicit: RetentionTierCounts,
 }
 
 /// The complete retention settings: a limit for recent backups, and the tiers.
@@ -230,7 +207,7 @@ fn is_older_than_tiers(
 
 /// Returns the first backup of each retained hour and day. A corrupt tiered backup keeps its slot,
 /// because a later backup may repair it; meanwhile an intact one is retained too.
-fn tier_members<'c>(
+pub(super) fn tier_members<'c>(
     candidates: &'c [BackupCandidate],
     origin: &str,
     tiers: RetentionTierCounts,

@@ -304,6 +304,7 @@ impl World {
         }
         let removals = select_removals(&self.candidates, RetentionLimit::Number(KEPT), None, |_| 0);
         let rules = EffectiveTierRules {
+            explicit: RetentionTierCounts::NONE,
             tiers: TIERS,
             added: TIERS,
         };

@@ -5,7 +5,7 @@
 
 use super::error::ChangeLogError;
 use super::segment_files::ChangeLog;
-use crate::directory::FilesystemSpace;
+use crate::directory::{FilesystemSpace, Repository};
 use change_log::compaction::SegmentFileInfo;
 use change_log::{RollingDiskBudget, budget_for_free_space};
 use disk::durable_file;
@@ -21,7 +21,7 @@ const MIN_NEW_BYTES: u64 = 64 << 20;
 /// shortages.
 const FREE_SPACE_DIVISOR: u64 = 2;
 
-pub(super) struct DiskBudget {
+pub(super) struct LogBudget {
     limits: RollingDiskBudget,
     /// The limit for all segments, based on the free space at `at`.
     current_bytes: u64,
@@ -34,13 +34,28 @@ fn measure_space(log: &ChangeLog) -> Result<FilesystemSpace, ChangeLogError> {
     space.map_err(ChangeLogError::io("check the free space in", log.dir()))
 }
 
-fn spare_bytes(log: &ChangeLog, reserve_bytes: Option<u64>) -> Result<u64, ChangeLogError> {
+fn usable_bytes(log: &ChangeLog, reserve_bytes: Option<u64>) -> Result<u64, ChangeLogError> {
     let space = measure_space(log)?;
     let reserve_bytes = space.reserve_bytes(reserve_bytes);
     Ok(space.free_bytes.saturating_sub(reserve_bytes))
 }
 
-impl DiskBudget {
+/// Returns the log's share of the disk budget, unless there is no backup to calculate it from.
+fn share_bytes(log: &ChangeLog, reserve_bytes: Option<u64>, own_bytes: u64) -> Option<u64> {
+    let repository = Repository::open(log.dir().parent()?).ok()?;
+    let space = repository.space().ok()?;
+    let budget = space.budget(
+        repository.root(),
+        reserve_bytes,
+        repository.newest_snapshot_bytes()?,
+    );
+    Some(budget.log_limit_bytes(
+        space.free_bytes.saturating_add(repository.spare_bytes()),
+        own_bytes,
+    ))
+}
+
+impl LogBudget {
     pub(super) fn load(
         log: &ChangeLog,
         reserve_bytes: Option<u64>,
@@ -48,12 +63,16 @@ impl DiskBudget {
     ) -> Result<Self, ChangeLogError> {
         let segments = log.list_all_segments()?;
         let own_bytes = segments.iter().map(|segment| segment.bytes).sum();
-        let spare_bytes = spare_bytes(log, reserve_bytes)?;
+        let usable_bytes = usable_bytes(log, reserve_bytes)?;
         let stored = read_small(&log.dir().join(LIMITS_FILE), MAX_LIMITS_BYTES).ok();
         let stored = stored.and_then(|json| serde_json::from_slice(&json).ok());
-        Ok(DiskBudget {
+        Ok(LogBudget {
             limits: stored.unwrap_or_else(|| RollingDiskBudget::new(own_bytes)),
-            current_bytes: budget_for_free_space(spare_bytes, own_bytes),
+            current_bytes: budget_for_free_space(
+                usable_bytes,
+                own_bytes,
+                share_bytes(log, reserve_bytes, own_bytes).unwrap_or_default(),
+            ),
             at,
             reserve_bytes,
         })
@@ -66,7 +85,7 @@ impl DiskBudget {
 
     /// Returns how much a merge may write before its inputs are removed.
     pub(super) fn for_merge_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
-        spare_bytes(log, self.reserve_bytes)
+        usable_bytes(log, self.reserve_bytes)
     }
 
     /// Returns how much the key index may use. Its size depends on the number of keys.

@@ -1,17 +1,19 @@
 //! Merges, thins and removes segments.
 
+use super::disk_budget::LogBudget;
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
+use super::segment_files::ChangeLog;
 use super::writer::TEMP_PREFIX;
 use super::writer::{ChangeLogWriter, WriteAllowance};
 use crate::change_log::quarantine::StuckSegments;
+use crate::directory::{Repository, RepositoryEntry};
 use change_log::compaction::{SegmentFileInfo, count_expired, next_merge, split_off_replaced};
 use change_log::{MergeError, MultiSegmentError, merge};
 use jiff::SignedDuration;
+use policy::retention::thinning::{RECOVERY_WINDOW, log_retention};
 use std::io;
 
-/// Matches the retention of daily backups.
-const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Limits a merged segment to this fraction of the log, so that expiring one keeps most history.
 const MERGED_SIZE_DIVISOR: u64 = 8;
 /// Merged segments are retained for days, so they are worth compressing harder.
@@ -39,6 +41,65 @@ pub fn is_ephemeral_key(key: &[u8]) -> bool {
         .any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
+impl ChangeLog {
+    /// Returns how far back the log is needed.
+    fn max_age(&self, stored: &[SegmentFileInfo]) -> Result<SignedDuration, ChangeLogError> {
+        let has_old_segments = count_expired(stored, u64::MAX, RECOVERY_WINDOW) > 0;
+        let Some((newest, root)) = stored
+            .last()
+            .zip(self.dir().parent())
+            .filter(|_| has_old_segments)
+        else {
+            return Ok(RECOVERY_WINDOW);
+        };
+        let entries = Repository::open(root).and_then(|repository| repository.local_entries());
+        let entries = entries
+            .map_err(io::Error::other)
+            .map_err(ChangeLogError::io("list", root))?;
+        let backups = entries.iter().filter_map(RepositoryEntry::candidate);
+        let tiered = backups.filter(|backup| backup.verified && backup.history_of.is_some());
+        let ages: Vec<_> = tiered
+            .map(|backup| newest.name.until.duration_since(backup.started_at))
+            .collect();
+        Ok(log_retention(&ages))
+    }
+
+    /// Returns whether a log of this length would stay within the size limit. It grows at the rate
+    /// of its thinned segments. If the others grow more slowly, the thinned ones have a burst.
+    pub(crate) fn can_grow_to(
+        &self,
+        length: SignedDuration,
+        reserve_bytes: Option<u64>,
+    ) -> Result<bool, ChangeLogError> {
+        let mut segments = self.list_segments()?;
+        let Some(newest) = segments.last() else {
+            return Ok(false);
+        };
+        let max_bytes = LogBudget::load(self, reserve_bytes, newest.name.until)?.max_bytes();
+        let totals = |segments: &[SegmentFileInfo]| {
+            let spans = segments.iter().map(|own| {
+                own.name
+                    .until
+                    .duration_since(own.name.since)
+                    .as_secs_f64()
+                    .max(0.0)
+            });
+            (
+                segments.iter().map(|own| own.bytes as f64).sum::<f64>(),
+                spans.sum::<f64>(),
+            )
+        };
+        let (bytes, seconds) = totals(&segments);
+        segments.retain(|own| own.name.is_thinned);
+        let (thinned_bytes, thinned_seconds) = totals(&segments);
+        let rate = (thinned_bytes / thinned_seconds.max(1.0))
+            .min((bytes - thinned_bytes) / (seconds - thinned_seconds).max(1.0));
+        let growth_bytes = (length.as_secs_f64() - seconds) * rate;
+        // The log is truncated by whole segments.
+        Ok(bytes + growth_bytes < (max_bytes - max_bytes / MERGED_SIZE_DIVISOR) as f64)
+    }
+}
+
 impl ChangeLogWriter {
     /// Removes expired and excess segments, and merges those of the same hour or day. After an
     /// error, the next call resumes.
@@ -64,8 +125,9 @@ impl ChangeLogWriter {
         self.remove_segments(&replaced, stuck);
         stored.retain(|segment| !stuck.names.contains(&segment.name));
         let max_bytes = self.budget.max_bytes();
-        let old = count_expired(&stored, max_bytes, MAX_AGE);
-        let is_early = old > count_expired(&stored, u64::MAX, MAX_AGE);
+        let max_age = self.log.max_age(&stored)?;
+        let old = count_expired(&stored, max_bytes, max_age);
+        let is_early = old > count_expired(&stored, u64::MAX, max_age);
         let (old, kept) = stored.split_at(old);
         self.remove_segments(old, stuck);
         if let Some(first) = kept.first().filter(|_| is_early) {

@@ -2,7 +2,7 @@
 
 use super::error::ChangeLogError;
 use super::segment_files::{ChangeLog, KEY_INDEX_FILE, RECENT_KEY_INDEX_FILE};
-use crate::change_log::disk_budget::DiskBudget;
+use crate::change_log::disk_budget::LogBudget;
 use crate::directory::lock_file;
 use change_log::key_index::{KeyIndex, KeyIndexError, KeyIndexTable};
 use change_log::{
@@ -29,7 +29,7 @@ pub(super) const COMPRESSION_LEVEL: i32 = 3;
 pub struct ChangeLogWriter {
     pub(super) log: ChangeLog,
     pub(super) monitor: SharedMonitor,
-    pub(super) budget: DiskBudget,
+    pub(super) budget: LogBudget,
     /// When the lock was acquired.
     pub(super) now: Timestamp,
     lock: File,
@@ -157,7 +157,7 @@ impl ChangeLog {
         let writer = ChangeLogWriter {
             log: self.clone(),
             monitor,
-            budget: DiskBudget::load(self, reserve_bytes, now)?,
+            budget: LogBudget::load(self, reserve_bytes, now)?,
             now,
             lock,
         };

@@ -23,6 +23,18 @@ pub struct BlockHasher {
 }
 
 impl BlockHasher {
+    /// Allocates for a stream of about this size, because growing would double the memory.
+    #[must_use]
+    pub fn for_size(bytes: u64) -> Self {
+        const MAX_EXPECTED_BYTES: u64 = 64 << 30;
+        let hashes =
+            Vec::with_capacity(max_bytes(bytes.min(MAX_EXPECTED_BYTES) / 16 * 17) as usize);
+        BlockHasher {
+            hashes,
+            ..Self::default()
+        }
+    }
+
     pub fn update(&mut self, mut bytes: &[u8]) {
         self.total_bytes += bytes.len() as u64;
         while !bytes.is_empty() {

@@ -8,6 +8,8 @@ pub const METADATA_FILE: &str = "backup.json";
 pub(crate) const HOLD_FILE: &str = "hold";
 pub(crate) const PARTIAL_PREFIX: &str = ".partial-";
 pub(crate) const REMOVING_PREFIX: &str = ".removing-";
+/// An expired snapshot that the next backup overwrites. Older versions remove it as a leftover.
+pub(crate) const SPARE_FILE: &str = ".removing-spare";
 pub(crate) const LOCK_FILE: &str = ".lock";
 /// Locked by the repository's backup server.
 pub(crate) const SERVER_LOCK_FILE: &str = ".server";

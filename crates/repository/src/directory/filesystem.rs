@@ -2,7 +2,9 @@
 //! contents are lost on reboot.
 
 use super::error::RepositoryError;
+use disk::scratch_file;
 use os::Filesystem;
+use policy::retention::disk_budget::DiskBudget;
 use std::fs::File;
 use std::path::Path;
 
@@ -26,20 +28,15 @@ impl FilesystemSpace {
         })
     }
 
-    /// Returns whether there is space for the default tiered retention: a fifth of the filesystem
-    /// is free, or backups are negligibly small. The kubelet reports disk pressure at a tenth.
-    pub fn has_space_for_tiers(&self, backup_bytes: u64) -> bool {
-        const PART: u64 = 5;
-        const SMALL_PART: u64 = 1000;
-        self.free_bytes >= self.total_bytes / PART || self.free_bytes / SMALL_PART >= backup_bytes
-    }
-
-    /// Returns how many full-size backups fit in the tenth of the filesystem that the tiers may
-    /// use.
+    /// Returns the budget for backups of this size in `root`, whose space this is.
     #[must_use]
-    pub fn tier_capacity(&self, backup_bytes: u64) -> u64 {
-        const PART: u64 = 10;
-        self.total_bytes / PART / backup_bytes.max(1)
+    pub fn budget(&self, root: &Path, reserve_bytes: Option<u64>, backup_bytes: u64) -> DiskBudget {
+        let shared_bytes = (!os::storage::is_whole_filesystem(root)).then_some(self.total_bytes);
+        DiskBudget::new(
+            self.reserve_bytes(reserve_bytes),
+            shared_bytes,
+            backup_bytes,
+        )
     }
 
     pub fn reserve_bytes(&self, configured: Option<u64>) -> u64 {
@@ -69,6 +66,22 @@ pub(super) fn is_in_memory(dir: &Path, file: &Path) -> bool {
                 extent.is_err_and(|error| error.kind() == std::io::ErrorKind::Unsupported)
             })
         }),
+        _ => false,
+    }
+}
+
+/// Returns whether files in `dir` can share blocks, or may be able to if the disk is failing.
+pub fn supports_reflinks(dir: &Path) -> bool {
+    let probe = || {
+        os::storage::try_reflink(
+            &scratch_file::create_file(dir)?,
+            &scratch_file::create_file(dir)?,
+        )
+    };
+    match os::storage::filesystem(dir) {
+        Some(Filesystem::Btrfs) => true,
+        // XFS can be formatted without them.
+        Some(Filesystem::Xfs) => probe().unwrap_or(true),
         _ => false,
     }
 }

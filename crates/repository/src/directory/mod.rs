@@ -22,13 +22,14 @@ mod retention_candidates;
 mod server_lock;
 mod single_backup;
 pub(crate) mod snapshot_read_tracker;
+mod spare_file;
 mod staging;
 pub mod stored_backup;
 
 pub use entry::{RepositoryEntry, RepositoryEntryKind, candidate_from_metadata, describe_imported};
 pub use error::{BackupFileError, RepositoryError};
 pub use file_names::{format_backup_name, parse_backup_time};
-pub use filesystem::FilesystemSpace;
+pub use filesystem::{FilesystemSpace, supports_reflinks};
 pub use imported_backups::LocalOrImported;
 pub(crate) use imported_backups::UNKNOWN_REPOSITORY;
 pub use repository::{CrashCleanupOutcome, DEFAULT_ROOT, LockedRepository, Repository};

@@ -4,7 +4,7 @@ use super::entry::{RepositoryEntry, RepositoryEntryKind, disk_bytes};
 use super::error::RepositoryError;
 use super::file_names::{
     ADDITIONAL_ETCD_PREFIX, HOLD_FILE, LOCK_FILE, METADATA_FILE, PARTIAL_PREFIX, REMOVING_PREFIX,
-    format_backup_name, parse_backup_time,
+    SPARE_FILE, format_backup_name, parse_backup_time, snapshot_file,
 };
 use super::filesystem::{FilesystemSpace, is_in_memory};
 use super::imported_backups::{self, LocalOrImported, RepositoryIdentity};
@@ -293,6 +293,18 @@ impl Repository {
         durable_file::sync_dir(&path).map_err(RepositoryError::io("sync", &path))
     }
 
+    /// Returns the size of the newest snapshot by name, without reading any metadata.
+    pub(crate) fn newest_snapshot_bytes(&self) -> Option<u64> {
+        let size = |name: &String| {
+            self.root
+                .join(name)
+                .join(snapshot_file(name))
+                .metadata()
+                .ok()
+        };
+        Some(self.names().ok()?.iter().rev().find_map(size)?.len())
+    }
+
     pub fn space(&self) -> Result<FilesystemSpace, RepositoryError> {
         FilesystemSpace::measure(&self.root)
     }
@@ -331,8 +343,10 @@ impl LockedRepository {
             let path = self.root.join(&name);
             let result = if name.starts_with(PARTIAL_PREFIX) {
                 durable_file::remove_recursive(&path)
-            } else if let Some(backup) = name.strip_prefix(REMOVING_PREFIX) {
-                self.finish_removal(&path, backup).map(drop)
+            } else if let Some(backup) = name.strip_prefix(REMOVING_PREFIX)
+                && name != SPARE_FILE
+            {
+                self.finish_removal(&path, backup, |_| ()).map(drop)
             } else {
                 continue;
             };
@@ -377,11 +391,20 @@ impl LockedRepository {
     /// Hides a backup atomically and then deletes its files. Returns `false`, and keeps the backup,
     /// if it was held in the meantime.
     pub fn remove(&self, name: &str) -> Result<bool, RepositoryError> {
+        self.remove_after(name, |_| ())
+    }
+
+    /// Like [`remove`](Self::remove), but lets `salvage` take files from the hidden directory.
+    pub(super) fn remove_after(
+        &self,
+        name: &str,
+        salvage: impl FnOnce(&Path),
+    ) -> Result<bool, RepositoryError> {
         let path = self.root.join(name);
         let hidden = self.root.join(format!("{REMOVING_PREFIX}{name}"));
         durable_file::rename(&path, &hidden).map_err(RepositoryError::io("rename", &path))?;
         durable_file::sync_dir(&self.root).map_err(RepositoryError::io("sync", &self.root))?;
-        self.finish_removal(&hidden, name)
+        self.finish_removal(&hidden, name, salvage)
             .map_err(RepositoryError::io("remove", &hidden))
     }
 
@@ -422,11 +445,17 @@ impl LockedRepository {
 
     /// Deletes a hidden backup unless it is held. Holding needs no lock: the hold either precedes
     /// the rename and is seen here, or fails.
-    fn finish_removal(&self, hidden: &Path, name: &str) -> io::Result<bool> {
+    fn finish_removal(
+        &self,
+        hidden: &Path,
+        name: &str,
+        salvage: impl FnOnce(&Path),
+    ) -> io::Result<bool> {
         if hidden.join(HOLD_FILE).symlink_metadata().is_ok() {
             durable_file::publish(hidden, &self.root.join(name))?;
             return Ok(false);
         }
+        salvage(hidden);
         durable_file::remove_recursive(hidden)?;
         Ok(true)
     }

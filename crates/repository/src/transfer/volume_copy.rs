@@ -13,7 +13,6 @@ use crate::verify::report::VerifyReport;
 use crate::verify::snapshot::{VerifyLevel, VerifyOptions, verify};
 use disk::progress::ProgressMonitor;
 use policy::retention::rules::RetentionLimit;
-use policy::retention::tiers::RetentionConfig;
 use policy::retention::volume_copies::{VolumeCopyCandidate, removals_for_copy, select_to_copy};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -100,8 +99,7 @@ pub fn copy_new_backups(
             }
         }
         // Prune after each copy, so that the volume never holds more than one extra backup.
-        let keep = RetentionConfig::without_tiers(policy);
-        let pruned = prune(&locked, keep, None, monitor)?;
+        let pruned = prune(&locked, policy, monitor)?;
         let removed = pruned.removed.into_iter();
         outcome
             .removed

@@ -7,7 +7,7 @@ use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
 use crate::state::{AdditionalEtcdState, RunStats, ServerState, ServerStatus};
 use cluster_api::conditions::StatusReason::{
     BackupFailed, BackupRecovered, BackupRemovedForSpace, ChangeLogMismatch, DrillFailed,
-    DrillRecovered, OffsiteCopyFailed, OffsiteCopyLost, OffsiteCopyRecovered,
+    DrillRecovered, FileCopyMismatch, OffsiteCopyFailed, OffsiteCopyLost, OffsiteCopyRecovered,
 };
 use cluster_api::drill_status::{CompletedDrill, DrillStatus};
 use cluster_api::etcd_status::EtcdStatus;
@@ -188,6 +188,11 @@ impl NodeBackupWriter {
             && before.and_then(mismatch).as_ref() != Some(&note)
         {
             self.events.warning(&object, ChangeLogMismatch, &note).await;
+        }
+        if let Some(note) = &status.file_copy_mismatch
+            && before.is_none_or(|before| before.file_copy_mismatch.is_none())
+        {
+            self.events.warning(&object, FileCopyMismatch, note).await;
         }
         self.object = Some(object);
         self.written = Some(status);
@@ -376,6 +381,7 @@ fn build_status(view: &ServerStatus) -> NodeBackupStatus {
         next_due: view.next_due.map(|due| due.to_string()),
         kept: saturating_i64(kept),
         history: tiered_retention_status(view),
+        file_copy_mismatch: view.inventory.file_copy_mismatch.clone(),
         change_log: change_log_status(view),
         unreadable: saturating_i64(view.inventory.unreadable.len() as u64),
         backups: view.inventory.listed().map(to_backup_entry).collect(),

@@ -21,6 +21,7 @@ pub(super) fn build(points: &RecoveryPoints, now: Timestamp) -> Option<RecoveryP
         worst_since: format!("{since:.0}"),
         local: measured(points.local, &points.worst_local),
         offsite: measured(points.offsite, &points.worst_offsite),
+        window_seconds: points.window.map(|window| window.as_secs()),
         continuous: changes.is_some(),
         uploading: changes.is_some_and(|changes| changes.is_uploading),
         upload_problem: changes

@@ -532,7 +532,7 @@ impl MainLoop {
         mut node: NodeBackupSettings,
         keep: RetentionConfig,
     ) -> Result<(), RunFailure> {
-        node.main.source = self.state.source.borrow().clone().or(node.main.source);
+        node.main.source = self.state.source.borrow().unwrap_or(node.main.source);
         let result = self
             .back_up_into(self.state.repository(), &node.main, keep)
             .await;
@@ -574,6 +574,9 @@ impl MainLoop {
         };
         let result = result?;
         let record = &result.record;
+        if path == self.state.repository() {
+            self.state.record_source(record);
+        }
         tracing::info!(
             backup = %result.path.display(),
             revision = record.snapshot.revision,

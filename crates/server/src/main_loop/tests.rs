@@ -6,6 +6,7 @@ use etcd_client::ConnectionConfig;
 use jiff::tz::TimeZone;
 use policy::retention::rules::RetentionLimit;
 use policy::schedule::cron::Schedule;
+use policy::source_selection::SourceSetting;
 use test_support::etcd_binaries::require_default;
 use test_support::etcd_server::TestEtcd;
 use test_support::requirement::scaled_timeout;
@@ -24,7 +25,7 @@ fn main_loop(etcd: &TestEtcd) -> MainLoop {
             host_root: etcd.dir().into(),
             config_dir: None,
             node_name: None,
-            source: None,
+            source: SourceSetting::Auto,
             data_dir: None,
             max_bytes_per_s: None,
             reserve_bytes: Some(0),

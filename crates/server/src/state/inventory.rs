@@ -5,13 +5,12 @@ use crate::supervisor::locked;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::BackupMetadata;
 use policy::replacement::Replacements;
-use policy::retention::tiers::TieredBackupCost;
+use policy::retention::disk_budget::DiskPressure;
 use policy::schedule::freshness::{Freshness, evaluate_freshness};
 use repository::change_log::{ChangeLogCoverage, MismatchedSegment};
 use repository::directory::{
     FilesystemSpace, Repository, RepositoryEntry, RepositoryEntryKind, describe_imported,
 };
-use repository::prune::tiered_retention_cost;
 use repository::timeline::Timeline;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -48,8 +47,11 @@ pub(crate) struct Inventory {
     pub(crate) history: u64,
     /// The start time of the oldest backup kept by tiered retention.
     pub(crate) oldest_tiered: Option<Timestamp>,
-    /// The disk space that each tiered backup costs.
-    pub(crate) tier_cost: Option<TieredBackupCost>,
+    pub(crate) pressure: Option<DiskPressure>,
+    /// The time of the oldest backup from which the change log has no gap.
+    pub(crate) window_start: Option<Timestamp>,
+    /// A warning if etcd's database file must not be copied.
+    pub(crate) file_copy_mismatch: Option<String>,
     /// The name and problem of each corrupt backup.
     pub(crate) unreadable: Vec<(String, String)>,
     /// The name and problem of each intact but unrestorable backup since the last verified one.
@@ -99,7 +101,6 @@ pub(crate) fn build_inventory(
     now: Timestamp,
 ) -> Inventory {
     let mut inventory = Inventory {
-        tier_cost: space.map(|space| tiered_retention_cost(entries, DEFAULT_ORIGIN, space)),
         space,
         imported_summary: describe_imported(entries),
         ..Inventory::default()

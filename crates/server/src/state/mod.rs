@@ -21,7 +21,7 @@ use self::inventory::{
 };
 use self::upgrade_readiness::UpgradeReadiness;
 use self::uploads::OffsiteState;
-use crate::backup_plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleAndRetention};
+use crate::backup_plan::{BackupPlan, ScheduleAndRetention};
 use crate::http::listener::Endpoints;
 use crate::http::openmetrics;
 use crate::state::drill::DrillState;
@@ -29,15 +29,21 @@ use crate::supervisor::locked;
 use backup::BackupRunEvent;
 use jiff::Timestamp;
 use policy::failure_reason::FailureReason;
+use policy::metadata::BackupMetadata;
+use policy::retention::disk_budget::DiskPressure;
 use policy::retention::rules::RetentionLimit;
-use policy::retention::tiers::{TieredBackupCost, TieredRetentionSettings};
+use policy::retention::tiers::TieredRetentionSettings;
 use policy::schedule::freshness::Freshness;
+use policy::source_selection::SourceSetting;
 use recovery::JournalFile;
 use recovery::journal::OperationStep;
 use recovery_points::{CheckedLog, LogProgress, RecoveryPoints};
 use repository::change_log::ChangeLog;
+use repository::directory::RepositoryEntryKind;
 use repository::directory::disk_usage::DiskUsageAccumulator;
 use repository::directory::{Repository, RepositoryError};
+use repository::prune::disk_pressure;
+use repository::recovery_window::window_start;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -71,6 +77,8 @@ pub(crate) struct RunStats {
     /// When the last finished run started.
     pub(crate) last_ended: Option<Timestamp>,
     pub(crate) successes: u64,
+    /// The number of verified snapshots, by their source and the reason for it.
+    pub(crate) sources: BTreeMap<(String, String), u64>,
     pub(crate) failures: BTreeMap<FailureReason, u64>,
     pub(crate) consecutive_failures: u64,
     /// The failure reason of the last run, if it failed.
@@ -159,7 +167,7 @@ pub(crate) struct ServerState {
     change_log_exclusions: Mutex<Option<Vec<String>>>,
     pub(crate) defragment: DefragmentState,
     /// The snapshot source set by the annotation on the `Backup`. It overrides the flag.
-    pub(crate) source: watch::Sender<Option<policy::metadata::SnapshotSource>>,
+    pub(crate) source: watch::Sender<Option<SourceSetting>>,
     /// `None` until the first upgrade check succeeds.
     next_upgrade: Mutex<Option<UpgradeReadiness>>,
     pub(crate) log_progress: watch::Sender<Option<LogProgress>>,
@@ -224,6 +232,11 @@ impl ServerState {
         attempts.reason = None;
         attempts.problem = None;
         self.changed.notify_one();
+    }
+
+    pub(crate) fn record_source(&self, record: &BackupMetadata) {
+        let source = (record.source.name().into(), record.source_reason.clone());
+        *self.state().0.sources.entry(source).or_default() += 1;
     }
 
     pub(crate) fn record_failure(&self, reason: FailureReason, problem: String) {
@@ -396,6 +409,7 @@ impl ServerState {
         let Ok(repositories) = root.and_then(Repository::with_additional_etcds) else {
             return;
         };
+        let spare_bytes: u64 = repositories.iter().map(Repository::spare_bytes).sum();
         let mut retained = Vec::new();
         for repository in repositories {
             let Ok(entries) = repository.entries() else {
@@ -421,7 +435,7 @@ impl ServerState {
         }
         *locked(&self.used) = Some(MeasuredUsage {
             paths,
-            bytes: space.bytes(),
+            bytes: space.bytes() + spare_bytes,
             took: started.elapsed(),
             since: Instant::now(),
         });
@@ -433,7 +447,18 @@ impl ServerState {
             let entries = repository.entries()?;
             let others = repository.additional_etcds()?.into_iter();
             let others = others.map(|(name, other)| (name, scan_additional_instance(&other, now)));
+            let spare_bytes = repository.spare_bytes();
+            let is_running = entries
+                .iter()
+                .any(|entry| matches!(entry.kind, RepositoryEntryKind::Partial));
             Ok::<_, RepositoryError>(Inventory {
+                pressure: Some(disk_pressure(
+                    &repository,
+                    self.config.reserve_bytes,
+                    spare_bytes > 0 || is_running,
+                )?),
+                window_start: window_start(&repository, &entries),
+                file_copy_mismatch: backup::file_copy_mismatch(&repository),
                 others: others.collect(),
                 unfinished_restore: self.unfinished_restore_message(),
                 changes: ChangeLog::for_repository(&repository)
@@ -562,29 +587,17 @@ impl ServerStatus {
     /// Returns why tiered retention is inactive even though the user has not disabled it.
     pub(crate) fn tiers_inactive_reason(&self) -> Option<&'static str> {
         let keep = self.plan.settings()?.keep;
-        // The first backup has no other backup to share data with.
-        let scheduled = self.inventory.lineages.iter();
-        let scheduled = scheduled.filter(|((origin, _), _)| origin == DEFAULT_ORIGIN);
-        let has_several = scheduled.map(|(_, number)| *number).sum::<u64>() > 1;
-        let is_enabled = keep.history == TieredRetentionSettings::DEFAULT
-            && matches!(keep.policy, RetentionLimit::Number(_))
-            && has_several;
-        let newest = self.inventory.newest.as_ref();
-        let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes);
-        let space = self.inventory.space;
-        if is_enabled && space.is_some_and(|space| !space.has_space_for_tiers(newest_bytes)) {
-            return Some(
-                "the backup disk has less than 20% free space; free up space or use a larger disk",
-            );
-        }
-        let none_fit =
-            self.inventory.tier_cost == Some(TieredBackupCost::FullBackups { fitting: 0 });
+        let is_enabled = matches!(
+            keep.history,
+            TieredRetentionSettings::Kept { daily: None, .. }
+        ) && matches!(keep.policy, RetentionLimit::Number(_));
+        let none_fit = self.inventory.newest.is_some()
+            && self.inventory.history == 0
+            && self.inventory.pressure >= Some(DiskPressure::Full);
         (is_enabled && none_fit).then_some(
-            "each backup uses more than 10% of the disk, and the filesystem cannot share data \
-             between backups. Use a larger disk, or a filesystem that supports reflinks (btrfs or \
-             XFS). To retain hourly and daily backups anyway, set --keep-hourly and --keep-daily \
-             (or the lifeboat.etcd.io/keep-hourly and lifeboat.etcd.io/keep-daily annotations on \
-             Backup/default). Set both to 0 to silence this message",
+            "the backup disk has too little free space. Free up space or use a larger disk. To \
+             retain daily backups anyway, set --keep-daily (or the lifeboat.etcd.io/keep-daily \
+             annotation on Backup/default). Set it to 0 to silence this message",
         )
     }
 

@@ -87,6 +87,8 @@ pub(crate) struct RecoveryPoints {
     pub(crate) measured_since: Option<Timestamp>,
     pub(crate) local: Option<Timestamp>,
     pub(crate) worst_local: WorstAge,
+    /// How far before `local` every point in time can be restored.
+    pub(crate) window: Option<SignedDuration>,
     pub(crate) offsite: Option<Timestamp>,
     pub(crate) worst_offsite: WorstAge,
     pub(crate) changes: Option<ChangeUploads>,
@@ -114,6 +116,11 @@ impl RecoveryPoints {
             both().filter_map(|(location, _, worst)| {
                 Some(gauge(location, worst.get(Timestamp::now())?.as_secs_f64()))
             }),
+        )?;
+        out.gauge(
+            "recovery_window_seconds",
+            "Length of the unbroken period up to the local recovery point that can be restored",
+            self.window.map(|window| window.as_secs_f64()),
         )?;
         let calls = (self.heartbeat.successes, self.heartbeat.failures);
         out.outcomes(

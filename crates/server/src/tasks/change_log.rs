@@ -7,6 +7,7 @@ use crate::backup_plan::DEFAULT_ORIGIN;
 use crate::state::ServerState;
 use crate::state::recovery_points::LogProgress;
 use backup::change_feed::follower::{ChangeFeedConnection, ChangeFeedFollower};
+use backup::has_space_beside_backup;
 use backup::node_discovery::NodeDiscoveryOptions;
 use backup::stop_signal::{StopSignal, StopSignalMonitor};
 use disk::DiskWatchdog;
@@ -18,9 +19,10 @@ use repository::change_log::{
     ChangeLog, ChangeLogError, ChangeLogSyncRequests, IngestSummary, ingest_backup, run_maintenance,
 };
 use repository::directory::Repository;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::Notify;
+use tokio::sync::{MutexGuard, Notify};
 use tokio::task::JoinHandle;
 
 /// How often the server checks the member and polls for flush requests from commands.
@@ -335,22 +337,23 @@ impl ChangeLogTask<'_> {
         }
         tokio::time::sleep(delay).await;
         let connected = ChangeFeedConnection::new(log.clone(), settings, now, &disk).await?;
-        // Lock while a snapshot is read, because the disk may have space for only one at a time.
-        let _guard = match self.state.write_lock.try_lock() {
-            Ok(guard) => guard,
-            Err(_) => {
-                let guard = self.state.write_lock.lock().await;
-                // The backup that just finished may contain changes that etcd has since compacted.
-                let mut scans = self.state.subscribe_to_scans();
-                self.state.request_scan();
-                let _ = tokio::time::timeout(MAX_SILENT_DELAY, scans.changed()).await;
-                self.open(state).await?;
-                guard
-            }
-        };
+        let guard = self
+            .wait_for_turn(state, &repository, connected.db_bytes())
+            .await?;
         tracing::info!("the change log is catching up from a snapshot: {reason}");
         let started = Instant::now();
-        let caught_up = connected.catch_up(&repository, &monitor).await;
+        // The next backup and any defragmentation wait for this snapshot.
+        let hold_lock = async {
+            let _guard = match guard {
+                Some(guard) => guard,
+                None => self.state.write_lock.lock().await,
+            };
+            std::future::pending().await
+        };
+        let caught_up = tokio::select! {
+            caught_up = connected.catch_up(&repository, &monitor) => caught_up,
+            never = hold_lock => never,
+        };
         state.limit.record(started, started.elapsed());
         let error = caught_up.as_ref().err();
         let persistent = error.filter(|error| error.is_persistent());
@@ -359,6 +362,41 @@ impl ChangeLogTask<'_> {
         warn_about_breaks(&summary);
         (state.follower, state.snapshot_reason) = (Some(follower), None);
         Ok(log)
+    }
+
+    /// Waits briefly for a running backup. Returns `None` if the log catches up alongside it instead,
+    /// because etcd could compact the missing changes before a long backup ends.
+    async fn wait_for_turn(
+        &self,
+        state: &mut TaskState,
+        repository: &Repository,
+        db_bytes: u64,
+    ) -> Result<Option<MutexGuard<'_, ()>>, Interruption> {
+        if let Ok(guard) = self.state.write_lock.try_lock() {
+            return Ok(Some(guard));
+        }
+        let mut locking = pin!(self.state.write_lock.lock());
+        let guard = loop {
+            if let Ok(guard) = tokio::time::timeout(MAX_SILENT_DELAY, &mut locking).await {
+                break guard;
+            }
+            let (repository, reserve_bytes) = (repository.clone(), self.node.reserve_bytes);
+            let check = move || has_space_beside_backup(&repository, db_bytes, reserve_bytes);
+            if state
+                .disk
+                .run("checking free space", check)
+                .await?
+                .unwrap_or(false)
+            {
+                return Ok(None);
+            }
+        };
+        // The backup that just finished may contain changes that etcd has since compacted.
+        let mut scans = self.state.subscribe_to_scans();
+        self.state.request_scan();
+        let _ = tokio::time::timeout(MAX_SILENT_DELAY, scans.changed()).await;
+        self.open(state).await?;
+        Ok(Some(guard))
     }
 
     fn tidy(

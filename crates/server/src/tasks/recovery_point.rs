@@ -57,6 +57,10 @@ pub(crate) async fn measure(state: Arc<ServerState>) {
             let past = |time: Option<Timestamp>| time.filter(|time| *time <= now);
             points.measured_since = points.measured_since.or(checkpoint.map(|_| now));
             points.local = past(logged_until).max(past(backed_up_until));
+            let window = past(logged_until).zip(status.inventory.window_start);
+            let window = window.map(|(end, start)| end.duration_since(start.min(end)));
+            // Without the change log, only the moments of the backups can be restored.
+            points.window = points.measured_since.map(|_| window.unwrap_or_default());
             points
                 .worst_local
                 .track(points.measured_since.and(points.local), now);

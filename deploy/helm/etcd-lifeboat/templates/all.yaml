@@ -581,6 +581,12 @@ spec:
                     format: int64
                     type: integer
                 type: object
+              fileCopyMismatch:
+                description: >-
+                  A warning that is set after a copy of etcd's database file did not match the
+                  member.
+                nullable: true
+                type: string
               formerClusters:
                 description: |-
                   The previous clusters for which the node still has backups. A previous cluster is the
@@ -971,6 +977,13 @@ spec:
                   uploading:
                     description: Whether this node is currently responsible for uploading changes.
                     type: boolean
+                  windowSeconds:
+                    description: >-
+                      The length of the unbroken period up to the local recovery point that can be
+                      restored.
+                    format: int64
+                    nullable: true
+                    type: integer
                   worstSince:
                     description: |-
                       The start of the period that the worst ages cover: 24 hours ago, or when the backup server
@@ -2953,6 +2966,18 @@ spec:
       expr: etcd_lifeboat_change_log_mismatched_segments > 0
       labels:
         severity: warning
+    - alert: EtcdLifeboatFileCopyMismatch
+      annotations:
+        description: >-
+          The copy was discarded, and all snapshots are now streamed. Check the member
+          for corruption, and prefer streamed backups for a restore.
+        runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatfilecopymismatch" | quote }}
+        summary: >-
+          A copy of etcd's database file on {{ `{{` }} $labels.instance }} did not match the
+          member
+      expr: etcd_lifeboat_file_copy_mismatch == 1
+      labels:
+        severity: critical
     - alert: EtcdLifeboatBackupNotRestorable
       annotations:
         description: >-

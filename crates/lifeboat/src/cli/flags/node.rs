@@ -2,8 +2,8 @@
 
 use crate::cli::flags::etcd_connection::ConnectionArgs;
 use backup::node_discovery::NodeDiscoveryOptions;
-use policy::metadata::SnapshotSource;
 use policy::size_parser::{MIB, parse_size};
+use policy::source_selection::SourceSetting;
 use std::path::PathBuf;
 
 /// Flags that describe the node and its etcd.
@@ -24,8 +24,7 @@ pub(crate) struct NodeArgs {
     /// Node name to record in each backup's metadata [default: the hostname]
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     node_name: Option<String>,
-    /// How to take the snapshot. `file` uses less CPU, but triggers etcd's
-    /// etcdHighNumberOfFailedGRPCRequests alert
+    /// How to take the snapshot
     #[arg(long, value_enum, default_value = "auto")]
     source: SnapshotSourceArg,
     /// Data directory of the etcd member on this node [default: discovered from the node's files]
@@ -47,11 +46,11 @@ pub(crate) struct NodeArgs {
 /// Source of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum SnapshotSourceArg {
-    /// Currently the same as `stream`.
+    /// Copy etcd's database file if that is safe, and stream the snapshot otherwise.
     Auto,
     /// Stream the snapshot from the member.
     Stream,
-    /// Read the database file directly; fail if this is not possible.
+    /// Like `auto`, but fail if the database file is unreadable.
     File,
 }
 
@@ -65,9 +64,9 @@ impl NodeArgs {
             config_dir: self.config_dir.clone(),
             node_name: self.node_name.clone(),
             source: match self.source {
-                SnapshotSourceArg::Auto => None,
-                SnapshotSourceArg::Stream => Some(SnapshotSource::Stream),
-                SnapshotSourceArg::File => Some(SnapshotSource::File),
+                SnapshotSourceArg::Auto => SourceSetting::Auto,
+                SnapshotSourceArg::Stream => SourceSetting::Stream,
+                SnapshotSourceArg::File => SourceSetting::File,
             },
             data_dir: self.data_dir.clone(),
             max_bytes_per_s: self.max_bandwidth,

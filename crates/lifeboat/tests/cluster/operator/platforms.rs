@@ -259,6 +259,7 @@ fn platform_is_backed_up_across_an_etcd_restart(
             .find(|newer| *newer != record)
     });
     if reads_file {
+        let _commits = crate::support::node::on_disk::Commits::start(cluster.member(&node.name));
         annotate(&cluster, &["lifeboat.etcd.io/source=file"]);
         wait_until("a backup from the database file", || {
             (records(&node.root).first()?["source"] == "file").then_some(())

@@ -1,5 +1,6 @@
 //! Tests that a concurrent defragmentation and backup do not harm each other.
 
+use crate::support::node::on_disk::Commits;
 use crate::support::node::{
     assert_all_whole, backup_command, fill_with_noise, names, text, told, wait_for_first_mib,
 };
@@ -92,6 +93,7 @@ fn etcd_does_not_wait_for_a_backup_when_it_defragments_its_database(
     let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 96);
     let repository = disk.path().join("backups");
+    let _commits = Commits::start(&server);
     let backup = start_backup(&server, &repository, source);
     wait_for_first_mib(&repository);
     // The stream stays open as long as the disk does not write.

@@ -1,21 +1,47 @@
 //! Tests snapshots that are read from etcd's database file, and the resources that a backup uses.
 
-use crate::support::node::on_disk::{backup, server_on, shares, snapshot};
+use crate::support::node::BackupServerProcess;
+use crate::support::node::on_disk::{Commits, backup, server_on, shares, snapshot};
 use crate::support::node::{
-    assert_all_whole, backup_command, backup_once, fill_with_noise, lifeboat, names, open_reads,
-    text, told, wait_for_first_mib, wait_until,
+    assert_all_whole, backup_command, backup_once, fill, fill_with_noise, http_get, lifeboat,
+    names, partial_bytes, text, told, wait_for_first_mib, wait_until,
 };
+use policy::source_selection::StreamReason;
 use rstest::rstest;
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{EtcdMinorVersion, require_default};
-use test_support::etcd_server::{PreparedMember, TestEtcd};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{PreparedMember, TestEtcd, TestEtcdOptions};
 use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 const MIB: u64 = 1 << 20;
+
+fn snapshot_requests(server: &TestEtcd) -> u64 {
+    let (_, metrics) = http_get(&server.endpoint.replace("http://", ""), "/metrics");
+    let counter = r#"grpc_server_started_total{grpc_method="Snapshot""#;
+    let line = metrics.lines().find(|line| line.starts_with(counter));
+    line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+/// Takes a backup that must be streamed for `reason`, and returns its metadata.
+fn assert_streamed(
+    server: &TestEtcd,
+    repository: &Path,
+    flags: &[&str],
+    reason: StreamReason,
+) -> Value {
+    let output = backup_once(server, repository, &[flags, &["--output=json"]].concat());
+    assert!(output.status.success(), "{}", told(&output));
+    let record: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(
+        [&record["source"], &record["source_reason"]],
+        ["stream", &reason.to_string()]
+    );
+    record
+}
 
 #[rstest]
 fn file_snapshot_is_accepted_by_etcd_tools(
@@ -35,15 +61,12 @@ fn file_snapshot_is_accepted_by_etcd_tools(
     };
     let newest = server.client().put(b"newest", b"value");
     let repository = disk.path().join("backups");
-    let record = backup(&server, &repository, "file");
+    let record = backup(&server, &repository, "auto");
     assert_eq!(record["source"], "file", "{record}");
     assert_eq!(record["snapshot"]["revision"], newest);
     let levels = ["trailer", "structure", "content", "member"];
     assert_eq!(record["verified"], serde_json::json!(levels));
-    wait_until("the end of the transaction", || {
-        // etcd always holds one read transaction itself.
-        (open_reads(&server) == 1).then_some(())
-    });
+    assert_eq!(snapshot_requests(&server), 0);
     let name = names(&repository, "backup").remove(0);
     let copied = snapshot(&repository, &name);
     let status = server.binaries.snapshot_status(&copied);
@@ -146,6 +169,7 @@ fn a_snapshot_is_read_back_within_the_limit_of_the_bandwidth() {
         "--max-bandwidth",
         &LIMIT_MIB.to_string(),
     ];
+    let _commits = Commits::start(&server);
     let output = backup_once(&server, &repository, &flags);
     assert!(output.status.success(), "{}", told(&output));
     let read_bytes = read_from_disk_bytes(disk.path()) - before;
@@ -165,22 +189,26 @@ fn file_source_streams_small_databases_and_fails_on_missing_file() {
     let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let record = backup(&server, &repository, "file");
-    assert_eq!(record["source"], "stream");
-    let reason = record["source_reason"].as_str().unwrap();
-    assert!(reason.contains("too small"), "{reason}");
-    fill_with_noise(&server, 8);
-    let flags = ["--source", "file"];
-    for (more, wanted) in [
-        (vec!["--data-dir", "/no/such/directory"], "No such file"),
-        (vec![], "unknown; specify it with --data-dir"),
+    assert_streamed(
+        &server,
+        &repository,
+        &["--source=file"],
+        StreamReason::Small,
+    );
+    fill_with_noise(&server, 2);
+    for (flags, reason) in [
+        (
+            &["--data-dir=/no/such/directory"][..],
+            StreamReason::Unreadable,
+        ),
+        (&[], StreamReason::NoDataDir),
     ] {
-        let refused = backup_once(&server, &repository, &[&flags[..], &more].concat());
+        let refused = backup_once(&server, &repository, &[flags, &["--source=file"]].concat());
         assert_eq!(refused.status.code(), Some(1));
-        assert!(told(&refused).contains(wanted), "{}", told(&refused));
+        assert_streamed(&server, &repository, flags, reason);
     }
     assert_all_whole(&repository);
-    assert_eq!(names(&repository, "backup").len(), 1);
+    assert_eq!(names(&repository, "backup").len(), 3);
 }
 
 #[test]
@@ -197,12 +225,17 @@ fn what_etcd_acknowledged_but_has_not_written_yet_is_in_the_snapshot() {
     // The member commits pending writes before it streams its database.
     backup(&server, &repository, "stream");
     let newest = server.client().put(b"newest", b"value");
-    let record = backup(&server, &repository, "file");
+    let record = assert_streamed(
+        &server,
+        &repository,
+        &["--data-dir", text(&server.data_dir())],
+        StreamReason::Idle,
+    );
     assert_eq!(record["snapshot"]["revision"], newest);
 }
 
 #[test]
-fn a_file_on_which_the_member_does_not_work_is_refused() {
+fn a_file_that_the_member_does_not_use_is_not_copied() {
     let Some(binaries) = require_default() else {
         return;
     };
@@ -218,43 +251,222 @@ fn a_file_on_which_the_member_does_not_work_is_refused() {
     for _ in 0..3 {
         server.put_and_wait_for_commit(b"key", b"value");
     }
-    for data_dir in [old, other.data_dir()] {
-        let flags = ["--source", "file", "--data-dir", text(&data_dir)];
-        let refused = backup_once(&server, &repository, &flags);
-        assert_eq!(refused.status.code(), Some(1), "{}", told(&refused));
-        let flags = ["--data-dir", text(&data_dir), "--output", "json"];
-        let streamed = backup_once(&server, &repository, &flags);
-        assert!(streamed.status.success(), "{}", told(&streamed));
-        let record: Value = serde_json::from_slice(&streamed.stdout).unwrap();
-        assert_eq!(record["source"], "stream", "{record}");
+    let _commits = [&server, &other].map(Commits::start);
+    for (data_dir, reason) in [
+        (old, StreamReason::Idle),
+        (other.data_dir(), StreamReason::OtherFile),
+    ] {
+        let record = assert_streamed(
+            &server,
+            &repository,
+            &["--source=file", "--data-dir", text(&data_dir)],
+            reason,
+        );
+        assert_eq!(
+            record["snapshot"]["revision"],
+            server.client().member_id_and_revision().1
+        );
     }
     assert_all_whole(&repository);
 }
 
 #[test]
-fn a_file_that_the_member_did_not_hold_until_it_was_read_gives_no_backup() {
-    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 400) else {
+fn a_compaction_during_the_copy_restarts_it() {
+    let (Some(disk), Some(binaries)) = (
+        FaultyDisk::mount(FaultyDiskFormat::Ext4, 400),
+        require_default(),
+    ) else {
         return;
     };
+    let server = TestEtcd::start(&binaries);
+    fill_with_noise(&server, 48);
+    let (repository, data_dir, _commits) = (
+        disk.path().join("backups"),
+        server.data_dir(),
+        Commits::start(&server),
+    );
+    let (running, frozen) = wait_until("a copy in progress", || {
+        let mut command = backup_command(
+            &server,
+            &repository,
+            &["--output=json", "--data-dir", text(&data_dir)],
+        );
+        let mut running = command.stdout(Stdio::piped()).spawn().unwrap();
+        wait_for_first_mib(&repository);
+        let frozen = disk.freeze();
+        if partial_bytes(&repository).is_some_and(|bytes| bytes < 40 * MIB) {
+            return Some((running, frozen));
+        }
+        drop(frozen);
+        running.wait().unwrap();
+        None
+    });
+    let client = server.client();
+    client.delete(b"/noise/3", b"/noise/5");
+    let revision = client.put(b"key", b"value");
+    client.compact(revision);
+    // These values overwrite pages that the copy has not reached yet.
+    fill(&server, 8);
+    drop(frozen);
+    let record: Value =
+        serde_json::from_slice(&running.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!(record["source"], "file", "{record}");
+    assert_eq!(record["snapshot"]["revision"], revision + 8);
+    let newest = repository.join(&names(&repository, "backup")[0]);
+    let compared = lifeboat(&["verify", text(&newest), "--against", &server.endpoint]);
+    assert!(compared.status.success(), "{}", told(&compared));
+}
+
+#[rstest]
+fn a_compaction_is_awaited_unless_an_earlier_run_gave_up_on_it(
+    #[values(false, true)] is_stalled: bool,
+) {
+    let Some(binaries) = require(EtcdMinorVersion(3, 6)) else {
+        return;
+    };
+    let pause = if is_stalled { "1h" } else { "500ms" };
+    let flags = vec![
+        "--compaction-batch-limit=1".into(),
+        format!("--compaction-sleep-interval={pause}"),
+    ];
+    let server = TestEtcd::start_with(
+        &binaries,
+        &TestEtcdOptions {
+            flags,
+            ..TestEtcdOptions::default()
+        },
+    );
+    fill_with_noise(&server, 4);
+    server.etcdctl_ok(&["compact", "5"]);
+    let (dir, _commits) = (TempDir::new().unwrap(), Commits::start(&server));
+    if is_stalled {
+        std::fs::write(
+            dir.path().join(".notes.json"),
+            r#"{"stalled_compaction":{"scheduled":5}}"#,
+        )
+        .unwrap();
+        assert_streamed(
+            &server,
+            dir.path(),
+            &["--data-dir", text(&server.data_dir())],
+            StreamReason::Compacting,
+        );
+    } else {
+        assert_eq!(backup(&server, dir.path(), "auto")["source"], "file");
+    }
+}
+
+#[test]
+fn the_daily_backup_is_streamed_and_the_first_copy_is_compared_with_the_member() {
     let Some(binaries) = require_default() else {
         return;
     };
-    let mut server = TestEtcd::start(&binaries);
-    fill_with_noise(&server, 96);
-    let repository = disk.path().join("backups");
-    let data_dir = server.data_dir();
-    let flags = ["--source", "file", "--data-dir", text(&data_dir)];
-    let mut command = backup_command(&server, &repository, &flags);
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let running = command.spawn().unwrap();
-    wait_for_first_mib(&repository);
-    let frozen = disk.freeze();
-    server.stop();
-    server.restart(&binaries);
-    drop(frozen);
-    let output = running.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(1), "{}", told(&output));
-    assert!(names(&repository, "backup").is_empty());
+    let (server, dir) = (TestEtcd::start(&binaries), TempDir::new().unwrap());
+    let Some(mut clock) = crate::support::node::clock::Clock::new(dir.path()) else {
+        return;
+    };
+    fill_with_noise(&server, 2);
+    let (repository, data_dir, _commits) = (
+        dir.path().join("backups"),
+        server.data_dir(),
+        Commits::start(&server),
+    );
+    // With a clock in the future, the member's file would look idle.
+    clock.move_by(-72 * 3600);
+    for _ in 0..2 {
+        for (source, levels) in [("stream", 3), ("file", 4), ("file", 3)] {
+            let mut command = backup_command(
+                &server,
+                &repository,
+                &[
+                    "--origin=default",
+                    "--output=json",
+                    "--data-dir",
+                    text(&data_dir),
+                ],
+            );
+            clock.show_to(&mut command);
+            let record: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
+            assert_eq!(record["source"], source, "{record}");
+            assert_eq!(
+                record["verified"].as_array().unwrap().len(),
+                levels,
+                "{record}"
+            );
+        }
+        clock.move_by(25 * 3600);
+    }
+}
+
+#[test]
+fn a_copy_that_differs_from_the_member_disables_the_source() {
+    let Some(binaries) = require_default() else {
+        return;
+    };
+    // The two have the same IDs and revisions, so that only HashKV can tell their files apart.
+    let [server, twin] = [b"right", b"wrong"].map(|value| {
+        let mut member = PreparedMember::new(&binaries);
+        member.flag("--initial-advertise-peer-urls=http://127.0.0.1:1");
+        let server = PreparedMember::start(vec![member]).remove(0);
+        fill_with_noise(&server, 2);
+        server.client().put(b"key", value);
+        server
+    });
+    // The member's Raft index has to stay ahead.
+    let no_change =
+        test_support::etcd_client::TxnOperation::DeleteRange(b"none".into(), Vec::new());
+    server.client().transact_many(vec![vec![no_change]; 2000]);
+    let (dir, _commits) = (
+        TempDir::new().unwrap(),
+        [&server, &twin].map(Commits::start),
+    );
+    let repository = dir.path().join("backups");
+    let record = assert_streamed(
+        &server,
+        &repository,
+        &["--data-dir", text(&twin.data_dir())],
+        StreamReason::Disabled,
+    );
+    assert_eq!(record["verified"][3], "member");
+    assert_streamed(
+        &server,
+        &repository,
+        &["--data-dir", text(&server.data_dir())],
+        StreamReason::Disabled,
+    );
+    let agent = BackupServerProcess::start(&server, &repository, &[]);
+    wait_until("the metric", || {
+        agent
+            .get("/metrics")
+            .1
+            .contains("etcd_lifeboat_file_copy_mismatch 1")
+            .then_some(())
+    });
+    drop(agent);
+    std::fs::remove_file(repository.join(".file-copy-mismatch")).unwrap();
+    // The day may have changed.
+    assert!((0..2).any(|_| backup(&server, &repository, "auto")["source"] == "file"));
+}
+
+#[test]
+fn a_member_without_quorum_is_streamed() {
+    let Some(binaries) = require_default() else {
+        return;
+    };
+    let mut members = TestEtcd::start_cluster(&binaries, &TestEtcdOptions::default(), 2);
+    fill_with_noise(&members[0], 2);
+    members[1].crash();
+    wait_until("the loss of the leader", || {
+        let (_, metrics) = http_get(&members[0].endpoint.replace("http://", ""), "/metrics");
+        metrics.contains("etcd_server_has_leader 0").then_some(())
+    });
+    let dir = TempDir::new().unwrap();
+    assert_streamed(
+        &members[0],
+        dir.path(),
+        &["--data-dir", text(&members[0].data_dir())],
+        StreamReason::NoQuorum,
+    );
 }
 
 #[test]

@@ -8,3 +8,4 @@ mod file_source;
 mod io_errors;
 mod on_demand;
 mod shared_pages;
+mod spare_file;

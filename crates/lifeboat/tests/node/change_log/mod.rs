@@ -1,5 +1,6 @@
 //! Tests the backup server's change log against a real etcd.
 
+mod during_backup;
 mod fixture;
 mod omitted_changes;
 mod unrecorded;

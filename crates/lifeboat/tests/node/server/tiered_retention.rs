@@ -1,10 +1,13 @@
 //! Tests hourly and daily retention with real etcd, real filesystems and a fake clock.
 
 use crate::support::node::clock::{Clock, HALF_AN_HOUR};
+use crate::support::node::on_disk::snapshot;
 use crate::support::node::restore::{revision, start_restored};
 use crate::support::node::{
-    BackupServerProcess, assert_all_whole, fill_with_noise, lifeboat, names, of_origin, text, told,
+    BackupServerProcess, SmallDisk, assert_all_whole, fill_with_noise, lifeboat, names, of_origin,
+    text, told, wait_until,
 };
+use repository::change_log::ChangeLog;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use test_support::etcd_binaries::require_default;
@@ -169,7 +172,7 @@ fn large_backups_disable_tiered_retention_by_default() {
     let Some(mut clock) = Clock::new(logs.path()) else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 220) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 180) else {
         return;
     };
     let Some(binaries) = require_default() else {
@@ -191,9 +194,9 @@ fn large_backups_disable_tiered_retention_by_default() {
         // Both servers append to the same log.
         let said = agent.log();
         let times = said
-            .matches("hourly and daily backups are not being retained: each backup uses")
+            .matches("hourly and daily backups are not being retained")
             .count();
-        assert_eq!(times, 1, "{said}");
+        assert!(times > 0, "{said}");
     }
 }
 
@@ -231,4 +234,134 @@ fn tiered_backups_are_removed_first_when_space_is_short() {
     assert_eq!(of_origin(&repository, "default").len(), 3);
     assert!(!hours(&repository).is_empty());
     assert_all_whole(&repository);
+}
+
+/// A 25 GiB disk with a 2 GiB database, scaled down by 256.
+#[test]
+fn a_small_dedicated_disk_keeps_a_week_of_recovery_points() {
+    const DAY: i64 = 48 * HALF_AN_HOUR;
+    let logs = tempfile::TempDir::new().unwrap();
+    let (Some(mut clock), Some(disk), Some(binaries)) = (
+        Clock::new(logs.path()),
+        FaultyDisk::mount(FaultyDiskFormat::Ext4, 130),
+        require_default(),
+    ) else {
+        return;
+    };
+    let (server, repository) = (TestEtcd::start(&binaries), disk.path());
+    let client = server.client();
+    fill_with_noise(&server, 8);
+    // Small records keep the large ones off the page that each commit rewrites.
+    for key in 0..20 {
+        client.put(&[b'k', key], &[7; 1000]);
+    }
+    client.compact(client.put(b"day", b""));
+    client.defragment();
+    // ext4's overhead and a full change log are not part of the scaled disk.
+    disk.leave_free(88);
+    let configure = |command: &mut std::process::Command| {
+        clock.show_to(command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1"))
+    };
+    let flags = ["--schedule=@every 1s", "--min-free", "15"];
+    let mut agent =
+        BackupServerProcess::start_as(configure, &server, repository, logs.path(), &flags);
+    let mut revisions = Vec::new();
+    for day in 0..16 {
+        wait_for_one(repository, &agent);
+        revisions.push(client.put(b"day", day.to_string().as_bytes()));
+        (0..5).for_each(|_| wait_for_one(repository, &agent));
+        assert!(hours(repository).len() <= 4, "{}", agent.log());
+        wait_until("the recovery window", || {
+            let (_, metrics) = agent.get("/metrics");
+            let window = metrics
+                .lines()
+                .find_map(|line| line.strip_prefix("etcd_lifeboat_recovery_window_seconds "))?;
+            (window.parse::<f64>().ok()? >= (day.min(7) * DAY) as f64).then_some(())
+        });
+        if day < 15 {
+            clock.move_by(DAY);
+        }
+    }
+    assert_eq!(agent.terminate(), Some(0));
+    assert_eq!(of_origin(repository, "default").len(), 3);
+    for (day, revision) in revisions.iter().enumerate().skip(8) {
+        let from = [
+            "--backup-dir",
+            text(repository),
+            "--at-revision",
+            &revision.to_string(),
+        ];
+        let (restored, _) = start_restored(&binaries, "latest", &from);
+        assert_eq!(
+            restored
+                .etcdctl_ok(&["get", "day", "--print-value-only"])
+                .trim(),
+            day.to_string()
+        );
+    }
+}
+
+#[rstest::rstest]
+fn a_backup_is_thinned_only_if_nothing_is_lost(
+    #[values("nothing", "gap", "corrupt log", "corrupt base", "new user")] fault: &str,
+) {
+    let logs = tempfile::TempDir::new().unwrap();
+    let (Some(mut clock), Some(binaries)) = (Clock::new(logs.path()), require_default()) else {
+        return;
+    };
+    // This disk has no room for a drill, but for all backups.
+    let Some(disk) = SmallDisk::mount(logs.path(), 100) else {
+        return;
+    };
+    let (server, repository) = (TestEtcd::start(&binaries), disk.0.as_path());
+    let client = server.client();
+    for day in 0..4 {
+        for _ in 0..2 {
+            client.put(b"day", b"compacted");
+        }
+        let revision = client.put(b"day", format!("value of day {day}").as_bytes());
+        match fault {
+            "gap" => client.compact(revision - 1),
+            "new user" => drop(server.etcdctl_ok(&["role", "add", &day.to_string()])),
+            "corrupt base" if day == 3 => {
+                for backup in of_origin(repository, "default-history") {
+                    flip_a_bit(&snapshot(repository, backup["name"].as_str().unwrap()), 200);
+                }
+            }
+            "corrupt log" if day == 3 => {
+                let log = ChangeLog::inside(repository);
+                for segment in log.list_segments().unwrap() {
+                    flip_a_bit(&log.dir().join(segment.name.to_string()), 40);
+                }
+                client.compact(revision - 1);
+            }
+            _ => {}
+        }
+        let mut agent = clock.start(
+            &server,
+            repository,
+            logs.path(),
+            &["--max-number-of-backups=1"],
+        );
+        (0..3).for_each(|_| wait_for_one(repository, &agent));
+        wait_until("the change log", || {
+            ChangeLog::inside(repository)
+                .list_segments()
+                .ok()?
+                .pop()
+                .filter(|last| last.name.to.main() == revision)
+        });
+        assert_eq!(agent.terminate(), Some(0));
+        clock.move_by(48 * HALF_AN_HOUR);
+    }
+    assert_eq!(
+        hours(repository).len(),
+        if fault == "nothing" { 3 } else { 4 }
+    );
+}
+
+fn flip_a_bit(path: &Path, offset: usize) {
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[offset] ^= 1;
+    std::fs::write(path, bytes).unwrap();
 }

@@ -5,6 +5,8 @@ use serde_json::Value;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
 use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
 use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 use test_support::faulty_disk::FaultyDisk;
@@ -28,6 +30,28 @@ pub(crate) fn server_on(
     Some(server)
 }
 
+/// Makes a member commit regularly without changing any key, until it is dropped. The file of an
+/// idle member is not copied.
+pub(crate) struct Commits {
+    _stop: Sender<()>,
+}
+
+impl Commits {
+    pub(crate) fn start(server: &TestEtcd) -> Self {
+        let ((stop, stopped), client) = (channel(), server.client());
+        let modified = || server.db().metadata().unwrap().modified().unwrap();
+        let before = modified();
+        std::thread::spawn(move || {
+            while stopped.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout)
+            {
+                client.try_grant_lease(0, 2);
+            }
+        });
+        super::wait_until("a commit", || (modified() != before).then_some(()));
+        Commits { _stop: stop }
+    }
+}
+
 /// Takes a backup and returns its metadata.
 pub(crate) fn backup(server: &TestEtcd, repository: &Path, source: &str) -> Value {
     let data_dir = server.data_dir();
@@ -39,6 +63,7 @@ pub(crate) fn backup(server: &TestEtcd, repository: &Path, source: &str) -> Valu
         "--output",
         "json",
     ];
+    let _commits = (source != "stream").then(|| Commits::start(server));
     let output = backup_once(server, repository, &flags);
     assert!(output.status.success(), "{}", told(&output));
     serde_json::from_slice(&output.stdout).unwrap()

@@ -6,8 +6,11 @@ use crate::support::kubeadm::steps::{newest_is_proven, provide_bucket, wait_for_
 use crate::support::kubeadm::{KubeadmFixture, REPOSITORY, wait_until};
 use crate::support::node::told;
 use jiff::{SignedDuration, Timestamp};
+use policy::source_selection::StreamReason;
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use test_support::real_nodes::NodeFilesystem;
@@ -34,11 +37,13 @@ fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
     nodes.wait_until_well(NODES.len());
     nodes.step("every node has a verified backup");
     let end = Instant::now() + Duration::from_secs(60 * minutes);
+    let mut backups = BTreeMap::new();
     for round in 1.. {
         let (started, started_at) = (Instant::now(), Timestamp::now());
         delete_and_restore_an_object(&nodes, round);
         for node in NODES {
-            assert_backup_is_recent(&nodes, node);
+            let record = recent_backup(&nodes, node);
+            backups.insert((node, record["sequence"].as_u64().unwrap()), record);
             assert_change_log_is_complete(&nodes, node, started_at - MAX_AGE);
         }
         run(&nodes, &["status"]);
@@ -61,6 +66,8 @@ fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
             println!("  {} {}", series["metric"], series["value"][1]);
         }
     }
+    println!("{}", run(&nodes, &["status"]));
+    assert_backups_are_cheap(&backups);
     assert_eq!(prometheus.query(&snapshots).len(), NODES.len());
     prometheus.assert_empty(&format!(
         r#"{handled}{{grpc_method="Snapshot",grpc_code!="OK"}} > 0"#
@@ -150,10 +157,36 @@ fn delete_and_restore_an_object(nodes: &KubeadmFixture, round: u32) {
     assert_eq!(nodes.get(&[&object]).unwrap()["data"]["key"], "value");
 }
 
-fn assert_backup_is_recent(nodes: &KubeadmFixture, node: &str) {
+/// The first backup is streamed and becomes the daily one. The sixth is the first with a spare file.
+fn assert_backups_are_cheap(backups: &BTreeMap<(&str, u64), Value>) {
+    for ((node, sequence), record) in backups {
+        println!(
+            "{node} #{sequence}: {} ({}), {} bytes, {} changed, verified {}",
+            record["source"],
+            record["source_reason"],
+            record["snapshot"]["size_bytes"],
+            record["changed_bytes"],
+            record["verified"]
+        );
+    }
+    for ((_, sequence), record) in backups {
+        let is_planned = [StreamReason::Daily, StreamReason::Small]
+            .iter()
+            .any(|reason| record["source_reason"] == reason.to_string());
+        assert!(record["source"] == "file" || is_planned, "{record}");
+        assert!(
+            *sequence != 6 || record["changed_bytes"].is_u64(),
+            "{record}"
+        );
+    }
+    assert!(backups.values().any(|record| record["source"] == "file"));
+}
+
+fn recent_backup(nodes: &KubeadmFixture, node: &str) -> Value {
     let record = newest_is_proven(nodes, node);
     let finished_at: Timestamp = record["finished_at"].as_str().unwrap().parse().unwrap();
     assert!(finished_at > Timestamp::now() - MAX_AGE, "{node}: {record}");
+    record
 }
 
 fn assert_change_log_is_complete(nodes: &KubeadmFixture, node: &str, at_least_until: Timestamp) {

@@ -3,6 +3,7 @@
 mod kubeadm;
 mod prometheus;
 
+use crate::support::node::on_disk::Commits;
 use crate::support::node::{
     BackupServerProcess, backup_command, backup_once, fill_with_noise, lifeboat, signal, text,
     told, wait_for_first_mib, wait_until,
@@ -11,7 +12,7 @@ use prometheus::{Config, Prometheus, require_mixin};
 use rstest::rstest;
 use std::io::Write;
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -26,18 +27,6 @@ const FAILURE_CODES: &str =
 const DEPEND_ON_THE_MACHINE: &str =
     ".*Slow|.*Durations|etcdMembersDown|etcdInsufficientMembers|etcdExcessiveDatabaseGrowth";
 
-/// Writes the documented rules for `--source file` under the name `Override`.
-fn documented_override(dir: &Path) -> PathBuf {
-    let page = include_str!("../../../../../../docs/how-to/monitoring.md");
-    let heading = "### Back up from the database file\n";
-    let (_, section) = page.split_once(heading).unwrap();
-    let (_, rules) = section.split_once("```yaml\n").unwrap();
-    let (rules, _) = rules.split_once("```").unwrap();
-    let path = dir.join("override.yaml");
-    std::fs::write(&path, rules.replace(FAILED_REQUESTS, "Override")).unwrap();
-    path
-}
-
 fn wait_for_backups(agent: &BackupServerProcess, count: usize) {
     wait_until("more backups", || {
         (agent.log().matches("backup completed").count() >= count).then_some(())
@@ -45,7 +34,7 @@ fn wait_for_backups(agent: &BackupServerProcess, count: usize) {
 }
 
 #[test]
-fn only_the_file_source_alerts_and_the_override_silences_it() {
+fn no_source_triggers_an_alert() {
     let (Some(binaries), Some(mixin)) = (require_default(), require_mixin()) else {
         return;
     };
@@ -59,7 +48,7 @@ fn only_the_file_source_alerts_and_the_override_silences_it() {
     let dir = TempDir::new().unwrap();
     let pki = server.pki.clone().unwrap();
     let config = Config {
-        rule_files: vec![mixin, documented_override(dir.path())],
+        rule_files: vec![mixin],
         targets: vec![server.endpoint.replace("https://", "")],
         tls: [pki.ca, pki.client_cert, pki.client_key],
         interval: "1s",
@@ -73,7 +62,9 @@ fn only_the_file_source_alerts_and_the_override_silences_it() {
     let member = [&member[..], &["--data-dir", text(&data_dir)]].concat();
     let flags = [&member[..], &["--schedule", "@every 1s"]].concat();
     // Restarts are part of normal operation. The log continues in the same file.
-    for start in 1..=2 {
+    let _commits = Commits::start(&server);
+    for (start, source) in [(1, "--source=stream"), (2, "--source=auto")] {
+        let flags = [&flags[..], &[source]].concat();
         let mut agent = BackupServerProcess::start(&server, &repository, &flags);
         let before = agent.log().matches("backup completed").count();
         wait_for_backups(&agent, before + 2);
@@ -97,11 +88,17 @@ fn only_the_file_source_alerts_and_the_override_silences_it() {
         // Between two backups. A stop in the middle of the stream has its own test.
         wait_for_backups(&agent, agent.log().matches("backup completed").count() + 1);
         assert_eq!(agent.terminate(), Some(0));
+        assert_eq!(
+            agent.log().contains(r#"source="file""#),
+            start == 2,
+            "{}",
+            agent.log()
+        );
     }
     prometheus.wait_for_scrape();
     let handled = "grpc_server_handled_total";
     prometheus.wait_for(&format!(
-        r#"{handled}{{grpc_method="Snapshot",grpc_code="OK"}} >= 6"#
+        r#"{handled}{{grpc_method="Snapshot",grpc_code="OK"}} >= 3"#
     ));
     prometheus.assert_empty(&format!(r#"{handled}{{grpc_code=~"{FAILURE_CODES}"}} > 0"#));
     prometheus.assert_empty(&format!(
@@ -111,18 +108,13 @@ fn only_the_file_source_alerts_and_the_override_silences_it() {
     // etcdGRPCRequestsSlow before the ten minutes of its `for` have passed.
     prometheus.wait_for(r#"grpc_server_handling_seconds_count{grpc_method="HashKV"} == 1"#);
 
-    let flags = [&member[..], &["--source", "file"]].concat();
-    let output = backup_once(&server, &repository, &flags);
-    assert!(output.status.success(), "{}", told(&output));
-    prometheus.wait_for(&format!(
-        r#"ALERTS{{alertname="{FAILED_REQUESTS}",grpc_method="Snapshot",severity="critical"}}"#
-    ));
-    // The override still reports other failures, but not the snapshot that came before them.
+    // The alert does notice failures.
     let client = server.client();
     client.raise_no_space(client.member_id_and_revision().0);
     assert!(!client.put_unless_full(b"key", b"value"));
-    prometheus.wait_for(r#"ALERTS{alertname="Override",grpc_method="Put",severity="critical"}"#);
-    prometheus.assert_empty(r#"ALERTS{alertname="Override",grpc_method="Snapshot"}"#);
+    prometheus.wait_for(&format!(
+        r#"ALERTS{{alertname="{FAILED_REQUESTS}",grpc_method="Put"}}"#
+    ));
 }
 
 /// The member's counters of finished requests that contain `label` and are not zero.

@@ -1,18 +1,16 @@
-//! Applies retention to the backups in a repository.
+//! Removes the backups that exceed a retention limit, or that the user has selected.
 //!
 //! The newest incomplete backup is retained: it may be the only backup, and it shows what went
 //! wrong.
 
 use crate::directory::disk_usage::DiskUsageAccumulator;
-use crate::directory::{
-    FilesystemSpace, LockedRepository, Repository, RepositoryEntry, RepositoryError,
-};
+use crate::directory::{LockedRepository, Repository, RepositoryEntry, RepositoryError};
 use disk::progress::{NoopMonitor, ProgressMonitor};
 use policy::metadata::BackupMetadata;
 use policy::retention::rules::{
     self, BackupRemoval, ForgetClusterError, RetentionLimit, select_to_forget,
 };
-use policy::retention::tiers::{RetentionConfig, RetentionDecision, TieredBackupCost, apply_tiers};
+use policy::retention::tiers::{EffectiveTierRules, RetentionDecision, apply_tiers};
 
 #[derive(Debug, Default)]
 pub struct PruneOutcome {
@@ -21,6 +19,19 @@ pub struct PruneOutcome {
     pub promoted: Vec<String>,
     /// One error message for each backup that could not be removed or moved.
     pub failed: Vec<String>,
+    /// Why a removed snapshot could not be kept as the spare file.
+    pub spare_problem: Option<String>,
+}
+
+impl PruneOutcome {
+    pub(super) fn record(&mut self, result: Result<bool, RepositoryError>, removal: BackupRemoval) {
+        match result {
+            Ok(true) => self.removed.push(removal),
+            // The backup was held in the meantime.
+            Ok(false) => {}
+            Err(error) => self.failed.push(error.to_string()),
+        }
+    }
 }
 
 /// The backups that the user wants removed.
@@ -66,14 +77,13 @@ impl ManualPruneRequest<'_> {
         } else {
             let locked = repository.lock()?;
             let swept = locked.sweep()?;
+            // The user wants the space back, or the data gone.
+            problems.extend(locked.remove_spare().err().map(|error| error.to_string()));
             let pruned = match self {
                 ManualPruneRequest::Forget(_) => {
                     remove_all(&locked, self.planned_removals(repository)?, &|| ())
                 }
-                ManualPruneRequest::Policy(policy) => {
-                    let keep = RetentionConfig::without_tiers(policy);
-                    prune(&locked, keep, None, &NoopMonitor)?
-                }
+                ManualPruneRequest::Policy(policy) => prune(&locked, policy, &NoopMonitor)?,
             };
             let stuck = swept
                 .stuck
@@ -106,58 +116,46 @@ impl ManualPruneRequest<'_> {
                 })
             }
             ManualPruneRequest::Policy(policy) => {
-                let keep = RetentionConfig::without_tiers(policy);
-                Ok(plan(repository, keep, None, &|| ())?.removals)
+                Ok(plan(repository, policy, None, None, &|| ())?.removals)
             }
         }
     }
 }
 
-/// Removes the backups of `origin` (or of all origins) that the policy does not retain, oldest
-/// first, continuing after failures. Given an origin, some may move to tiered retention instead.
+/// Removes the backups of all origins that the policy does not retain, oldest first, continuing
+/// after failures.
 pub fn prune(
     repository: &LockedRepository,
-    keep: RetentionConfig,
-    origin: Option<&str>,
+    policy: RetentionLimit,
     monitor: &dyn ProgressMonitor,
 ) -> Result<PruneOutcome, RepositoryError> {
-    let mut pruned = PruneOutcome::default();
-    if keep.policy == RetentionLimit::None {
-        return Ok(pruned);
+    if policy == RetentionLimit::None {
+        return Ok(PruneOutcome::default());
     }
     // Reports progress only. Retention is short, so a request to stop does not interrupt it.
     let progress = || {
         let _ = monitor.advance(0);
     };
-    let decision = plan(repository, keep, origin, &progress)?;
-    for name in decision.promoted {
-        progress();
-        match repository.promote_to_tiered(&name) {
-            Ok(()) => pruned.promoted.push(name),
-            Err(error) => pruned.failed.push(error.to_string()),
-        }
-    }
-    let removed = remove_all(repository, decision.removals, &progress);
-    pruned.removed = removed.removed;
-    pruned.failed.extend(removed.failed);
-    Ok(pruned)
+    let decision = plan(repository, policy, None, None, &progress)?;
+    Ok(remove_all(repository, decision.removals, &progress))
 }
 
 /// Evaluates local backups on their own, so that imported ones never displace them. Imported
 /// backups are evaluated together with the local ones, so that they expire too.
-fn plan(
+pub(super) fn plan(
     repository: &Repository,
-    keep: RetentionConfig,
+    policy: RetentionLimit,
     origin: Option<&str>,
+    tiers: Option<EffectiveTierRules>,
     progress: &dyn Fn(),
 ) -> Result<RetentionDecision, RepositoryError> {
     let all = repository.entries()?;
     let (imported, local): (Vec<_>, Vec<_>) =
         all.iter().cloned().partition(|entry| entry.is_secondary);
-    let mut decision = plan_among(repository, &local, keep, origin, progress)?;
+    let mut decision = plan_among(repository, &local, policy, origin, tiers, progress)?;
     if !imported.is_empty() {
         let is_imported = |name: &String| imported.iter().any(|entry| entry.name == *name);
-        let mut with_imported = plan_among(repository, &all, keep, origin, progress)?;
+        let mut with_imported = plan_among(repository, &all, policy, origin, tiers, progress)?;
         with_imported.removals.retain(|one| is_imported(&one.name));
         with_imported.promoted.retain(is_imported);
         decision.removals.extend(with_imported.removals);
@@ -169,23 +167,17 @@ fn plan(
 fn plan_among(
     repository: &Repository,
     entries: &[RepositoryEntry],
-    keep: RetentionConfig,
+    policy: RetentionLimit,
     origin: Option<&str>,
+    tiers: Option<EffectiveTierRules>,
     progress: &dyn Fn(),
 ) -> Result<RetentionDecision, RepositoryError> {
     let candidates = repository.candidates(entries, progress);
     let mut together = SpaceAccumulator::default();
-    let removals = rules::select_removals(&candidates, keep.policy, origin, |names| {
+    let removals = rules::select_removals(&candidates, policy, origin, |names| {
         together.used_by(repository, entries, names, progress)
     });
-    if let Some(origin) = origin
-        && let space = repository.space()?
-        && let cost = tiered_retention_cost(entries, origin, space)
-        && let newest = entries.iter().find_map(RepositoryEntry::metadata)
-        && let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes)
-        && let has_space = space.has_space_for_tiers(newest_bytes)
-        && let Some(rules) = keep.history.rules(keep.policy, cost, has_space)
-    {
+    if let Some((origin, rules)) = origin.zip(tiers) {
         return Ok(apply_tiers(&candidates, removals, origin, rules));
     }
     Ok(RetentionDecision {
@@ -238,45 +230,9 @@ fn remove_all(
     let mut pruned = PruneOutcome::default();
     for removal in removals {
         progress();
-        match repository.remove(&removal.name) {
-            Ok(true) => pruned.removed.push(removal),
-            // The backup was held in the meantime.
-            Ok(false) => {}
-            Err(error) => pruned.failed.push(error.to_string()),
-        }
+        pruned.record(repository.remove(&removal.name), removal);
     }
     pruned
-}
-
-/// Estimates the disk cost of tiered retention from the newest backups of `origin`. `entries` must
-/// be sorted newest first.
-#[must_use]
-pub fn tiered_retention_cost(
-    entries: &[RepositoryEntry],
-    origin: &str,
-    space: FilesystemSpace,
-) -> TieredBackupCost {
-    // One backup is too small a sample: it may share no pages because its base was corrupt.
-    const NEWEST: usize = 3;
-    let is_own = |entry: &&RepositoryEntry| {
-        entry
-            .metadata()
-            .is_some_and(|record| record.origin == origin)
-    };
-    let local = entries.iter().filter(|entry| !entry.is_imported());
-    let mut newest = local.filter(is_own).take(NEWEST);
-    let largest = newest.clone().filter_map(RepositoryEntry::candidate);
-    let largest = largest.map(|candidate| candidate.disk_bytes).max();
-    let shares_pages = |entry: &RepositoryEntry| {
-        let record = entry.metadata();
-        record.is_some_and(|record| record.shares_pages_with.is_some())
-    };
-    if newest.any(shares_pages) {
-        return TieredBackupCost::SharedPages;
-    }
-    TieredBackupCost::FullBackups {
-        fitting: space.tier_capacity(largest.unwrap_or_default()),
-    }
 }
 
 /// Computes the disk usage of a growing list of backups, reading only those that were added.
