@@ -17,7 +17,6 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::{EtcdInstallation, VERSIONS, find};
 use test_support::etcd_client::BlockingEtcdClient;
 use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
-use test_support::faulty_disk::FaultyDiskFormat;
 use xtask::etcd;
 
 #[derive(clap::Args)]
@@ -34,15 +33,8 @@ enum What {
         #[arg(long, default_value = "2000")]
         runs: u64,
     },
-    /// Take snapshots from the database file of a member under full load
-    File {
-        /// Number of backups
-        #[arg(long, default_value = "500")]
-        runs: u64,
-        /// Use btrfs instead of XFS
-        #[arg(long)]
-        btrfs: bool,
-    },
+    /// Copy the database file of a disrupted member, and compare each copy with what was written
+    File(soak_file::Args),
     /// Measure how many torn copies of a live database file each check detects
     Torn {
         /// Number of torn copies
@@ -69,14 +61,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         What::Torn { copies, seconds } => soak_torn::run(copies, seconds),
         What::Runs { runs } => soak_runs(&binaries, &lifeboat()?, runs),
         What::Kills { kills } => soak_kills(&binaries, &lifeboat()?, kills),
-        What::File { runs, btrfs } => {
-            let filesystem = if btrfs {
-                FaultyDiskFormat::Btrfs
-            } else {
-                FaultyDiskFormat::Xfs
-            };
-            soak_file::run(&binaries, &lifeboat()?, filesystem, runs)
-        }
+        What::File(ref args) => soak_file::run(args),
     }
 }
 

@@ -1,336 +1,336 @@
-//! Benchmarks taking a backup against etcdctl and etcdutl.
+//! Benchmarks a running backup server against a scheduled job with etcdctl and etcdutl.
+//!
+//! Each interval stands for five minutes of a cluster: it has one backup, one compaction and 9,000
+//! puts. CPU time and writes cover the whole interval, so they include the change log. etcd's CPU
+//! time without any backup is measured first, and subtracted.
 
 use super::cost::{Cost, ProcessCpu, measure, median, print_medians};
-use super::filled::filled_server;
-use super::mounted::{Mounted, pieces};
+use super::filled::server_with_objects;
+use super::load::{Load, print_latencies};
+use super::memory::Running;
+use super::memory_limit::MemoryLimit;
+use super::mounted::Mounted;
 use super::programs::{self, Programs};
 use super::report::{Measured, PutLatencies, Report, machine};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use test_support::etcd_server::TestEtcd;
-use test_support::faulty_disk::FaultyDiskFormat;
-use xtask::command::{run as run_command, target_dir};
+use test_support::peak_memory::PeakMemory;
+use xtask::command::{output, run as run_command, target_dir};
 
-/// How long the load is measured without backups.
-const IDLE_S: u64 = 15;
-const THEIRS: &str = "etcdctl save + etcdutl status";
+const PUTS_PER_INTERVAL: u32 = 9000;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MIB: f64 = (1 << 20) as f64;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Size of the database
+    /// Approximate size of the database
     #[arg(long, default_value = "1024", value_name = "MIB")]
     size_mib: u64,
-    /// Number of distinct keys
-    #[arg(long, default_value = "100000")]
+    /// Number of keys
+    #[arg(long, default_value = "250000")]
     keys: u64,
-    /// Number of runs per tool; the median is reported
+    /// Number of measured backups; the median is reported
     #[arg(long, default_value = "5")]
     runs: usize,
-    /// Use ext4 instead of XFS
+    /// Number of intervals without a backup, and of runs of the baseline
+    #[arg(long, default_value = "3")]
+    baseline_runs: usize,
+    /// Number of backups before the measured ones. The sixth is the first that reuses a file
+    #[arg(long, default_value = "5")]
+    warm_up: usize,
+    /// Time between two backups, and between two compactions
+    #[arg(long, default_value = "60", value_name = "SECONDS")]
+    interval: u32,
+    /// Never compact etcd
     #[arg(long)]
-    ext4: bool,
-    /// Time to run the write load before each backup
-    #[arg(long, default_value = "10", value_name = "SECONDS")]
-    pause: u64,
-    /// Measure only the default source, which needs less than half as much disk space
+    no_compaction: bool,
+    /// Use XFS with reflinks instead of the filesystem of the target directory
     #[arg(long)]
-    default_only: bool,
-    /// Compare the default backup with restore drills on the same disk
-    #[arg(long, conflicts_with = "default_only")]
-    drills: bool,
+    xfs: bool,
     /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Additional flags for the backup server
+    #[arg(last = true)]
+    flags: Vec<String>,
 }
 
-/// Takes verified backups with each tool in turn while a client writes.
+struct Bench<'b> {
+    args: &'b Args,
+    programs: Programs,
+    disk: &'b Path,
+    etcd: &'b TestEtcd,
+    load: Load,
+    interval: Duration,
+    /// The share of a CPU that etcd needs without backups.
+    idle_cpus: f64,
+}
+
+#[derive(Default)]
+struct Measurements {
+    costs: Vec<Cost>,
+    /// The latencies of the puts during the backups.
+    puts: Vec<Duration>,
+}
+
 pub(super) fn run(args: &Args) -> Result<()> {
-    let (size_mib, keys, runs) = (args.size_mib, args.keys, args.runs);
-    let filesystem = if args.ext4 {
-        FaultyDiskFormat::Ext4
-    } else {
-        FaultyDiskFormat::Xfs
-    };
-    let Programs {
-        binaries,
-        etcdutl,
-        lifeboat,
-    } = programs::provide(args.program.as_deref())?;
+    let programs = programs::provide(args.program.as_deref())?;
     let scratch = tempfile::tempdir_in(target_dir())?;
-    let mounted = Mounted::new(filesystem, scratch.path(), (size_mib << 20) * 8 + (1 << 30))?;
-    let (disk_name, disk) = match (&mounted, filesystem) {
-        (Some(mounted), FaultyDiskFormat::Xfs) => ("XFS with reflinks", mounted.dir.as_path()),
-        (Some(mounted), _) => ("ext4", mounted.dir.as_path()),
-        (None, _) => ("this filesystem (mounting requires root)", scratch.path()),
+    let mount = || {
+        Mounted::xfs(scratch.path(), (args.size_mib << 20) * 12 + (1 << 30))?
+            .context("mounting requires root")
     };
-    let server = filled_server(&binaries, size_mib, keys, Some(disk));
-    println!("etcd and backups are on {disk_name}");
-    let before = (std::fs::metadata(server.db())?.len(), pieces(&server.db())?);
-    let load = Load::start(&server);
-    // etcd is still busy with the last large transactions.
-    std::thread::sleep(Duration::from_secs(IDLE_S));
-    let idle_mib = database_mib(&server)?;
-    let idle = ProcessCpu::of(server.pid())?;
-    load.latencies();
-    std::thread::sleep(Duration::from_secs(IDLE_S));
-    let load_cpu = idle.used()? / IDLE_S as f64;
-    let idle_puts = PutLatencies::of(load.latencies());
-    println!(
-        "load: {} puts/s using {load_cpu:.2} server CPUs; put latency: p99 {:.1} ms, worst {:.1} \
-         ms",
-        Load::PUTS_PER_S,
-        idle_puts.p99_ms,
-        idle_puts.worst_ms
+    let mounted = args.xfs.then(mount).transpose()?;
+    let disk = mounted
+        .as_ref()
+        .map_or(scratch.path(), |mounted| &mounted.dir);
+    // Keys, headers and unused parts of pages take about a quarter of the file.
+    let objects = (
+        args.keys,
+        ((args.size_mib << 20) * 3 / 4 / args.keys).max(16) as usize,
     );
-    let growth = (database_mib(&server)? - idle_mib) / IDLE_S as f64;
-    println!("the load alone grows the database by {growth:.2} MiB/s");
-    let saved = disk.join("saved.db");
-    let theirs: Contender<'_> = (
-        THEIRS,
-        Box::new(|| {
-            let mut save = Command::new(&binaries.etcdctl);
-            save.args(["--endpoints", &server.endpoint, "snapshot", "save"])
-                .arg(&saved);
-            let mut status = Command::new(&etcdutl);
-            status
-                .args(["snapshot", "status", "-w", "json"])
-                .arg(&saved);
-            vec![save, status]
-        }),
+    let etcd = server_with_objects(&programs.binaries, objects, disk);
+    let interval = Duration::from_secs(args.interval.into());
+    let _compactor = (!args.no_compaction).then(|| start_compactor(&etcd, interval));
+    run_command(&mut Command::new("sync"))?;
+    let load = Load::start(&etcd, PUTS_PER_INTERVAL / args.interval, Some(objects));
+    let mut bench = Bench {
+        args,
+        programs,
+        disk,
+        etcd: &etcd,
+        load,
+        interval,
+        idle_cpus: 0.0,
+    };
+    let idle_puts = bench.measure_idle()?;
+    let results = [
+        ("etcdctl + etcdutl", bench.measure_baseline()?),
+        ("backup-server", bench.measure_server()?),
+    ];
+
+    print_medians(
+        results
+            .iter()
+            .map(|(name, own)| (*name, own.costs.clone()))
+            .collect(),
     );
-    let ours = |name, source: &'static str| -> Contender<'_> {
-        let repository = disk.join(source);
-        let (lifeboat, server) = (&lifeboat, &server);
-        (
-            name,
-            Box::new(move || vec![cluster_backup(lifeboat, server, &repository, source)]),
-        )
-    };
-    let default = ours("backup (default)", "auto");
-    let drill = |name, etcd: Option<PathBuf>| -> Contender<'_> {
-        let lifeboat = &lifeboat;
-        (
-            name,
-            Box::new(move || vec![drill_command(lifeboat, disk, etcd.as_deref())]),
-        )
-    };
-    let turns = if args.drills {
-        vec![
-            default,
-            drill("drill", None),
-            drill("drill with etcd", Some(binaries.etcd.clone())),
-        ]
-    } else if args.default_only {
-        vec![default]
-    } else {
-        vec![theirs, default, ours("backup --source file", "file")]
-    };
-    let results = in_turns(&server, &load, load_cpu, &turns, args)?;
-    drop(load);
-    println!("{runs} runs each, interleaved; CPU is client plus server, excluding the load");
-    println!(
-        "the database went from {} MiB in {} extents to {} MiB in {}",
-        before.0 >> 20,
-        before.1,
-        std::fs::metadata(server.db())?.len() >> 20,
-        pieces(&server.db())?
-    );
-    let costs = results
-        .iter()
-        .map(|(name, costs, _)| (*name, costs.clone()));
-    print_medians(costs.collect());
-    println!("put latency during backups, with etcd and the backups on the same disk");
     println!("| | puts | p50 | p99 | p99.9 | worst |\n|---|---|---|---|---|---|");
     print_latencies("without a backup", idle_puts);
-    let mut measured = Vec::new();
-    for (name, costs, puts) in results {
-        let puts = PutLatencies::of(puts);
+    let programs = results.map(|(name, own)| {
+        let puts = PutLatencies::of(own.puts);
         print_latencies(name, puts);
-        measured.push(Measured::of(name, median(&costs), puts));
-    }
+        Measured::of(name, median(&own.costs), puts)
+    });
     let (processor, processors, kernel) = machine()?;
+    let filesystem = output(
+        Command::new("findmnt")
+            .args(["-fno", "FSTYPE", "-T"])
+            .arg(disk),
+    )?
+    .trim()
+    .into();
     let report = Report {
         date: Report::today(),
         processor,
         processors,
         kernel,
-        filesystem: disk_name.into(),
-        size_mib,
-        keys,
-        runs,
+        filesystem,
+        size_mib: args.size_mib,
+        keys: args.keys,
+        runs: args.runs,
         idle_puts,
-        programs: measured,
+        programs: programs.into(),
     };
-    let dir = target_dir();
     report.write(
-        &dir.join("bench-backup.json"),
-        &dir.join("bench-backup.svg"),
+        &target_dir().join("bench-backup.json"),
+        &target_dir().join("bench-backup.svg"),
     )
 }
 
-type Measurements<'t> = (&'t str, Vec<Cost>, Vec<Duration>);
-
-/// Measures each tool in turn. etcd-lifeboat's first backup of the day is excluded, because it
-/// shares no pages and is also compared with the member, which etcd's tools do not do.
-fn in_turns<'t>(
-    server: &TestEtcd,
-    load: &Load,
-    load_cpu: f64,
-    turns: &'t [Contender<'_>],
-    args: &Args,
-) -> Result<Vec<Measurements<'t>>> {
-    let backup = |(name, commands): &Contender<'_>, note: &str| -> Result<(Cost, Vec<Duration>)> {
-        std::thread::sleep(Duration::from_secs(args.pause));
-        // Flush the previous tool's writes so that they do not count against this one.
-        run_command(&mut Command::new("sync"))?;
-        load.latencies();
-        let cpu = ProcessCpu::of(server.pid())?;
-        let before_mib = database_mib(server)?;
-        let mut all = Vec::new();
-        for mut command in commands() {
-            all.push(measure(&mut command)?);
+/// Compacts like the API server, up to the revision of the previous time, until the result is
+/// dropped. Each compaction delays the next, so they drift through the backup schedule.
+fn start_compactor(etcd: &TestEtcd, interval: Duration) -> Sender<()> {
+    let ((stop, stopped), client) = (channel(), etcd.client());
+    let mut revision = client.put(b"compacted", b"");
+    client.compact(revision - 1);
+    std::thread::spawn(move || {
+        while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            let start = Instant::now();
+            client.compact(std::mem::replace(
+                &mut revision,
+                client.member_id_and_revision().1,
+            ));
+            println!("  compaction took {:.1} s", start.elapsed().as_secs_f64());
         }
-        let puts = load.latencies();
-        let sum = |field: fn(&Cost) -> f64| all.iter().map(field).sum::<f64>();
-        let wall_s = sum(|cost| cost.wall_s);
-        let etcd_s = cpu.used()? - load_cpu * wall_s;
-        let growth_mib = database_mib(server)? - before_mib;
-        let cost = Cost {
-            wall_s,
-            cpu_s: sum(|cost| cost.cpu_s) + etcd_s,
-            peak_mib: all.iter().map(|cost| cost.peak_mib).fold(0.0, f64::max),
-            written_mib: sum(|cost| cost.written_mib),
-        };
-        // Print each result at once: a large database takes an hour, and a later run can fail.
-        let PutLatencies {
-            p99_ms, worst_ms, ..
-        } = PutLatencies::of(puts.clone());
-        println!(
-            "{name}{note}: {wall_s:.1} s, {:.1} s of CPU ({etcd_s:.1} s in etcd), {:.0} MiB of \
-             memory, {:.0} MiB written; concurrent put latency: p99 {p99_ms:.1} ms, worst \
-             {worst_ms:.1} ms; the database grew by {growth_mib:.0} MiB and has {} extents",
-            cost.cpu_s,
-            cost.peak_mib,
-            cost.written_mib,
-            pieces(&server.db())?
+    });
+    stop
+}
+
+impl Bench<'_> {
+    fn measure_idle(&mut self) -> Result<PutLatencies> {
+        if self.args.baseline_runs > 0 {
+            // Start between two compactions, once etcd has recovered from being filled.
+            std::thread::sleep(self.interval / 2);
+            self.load.latencies();
+            let (cpu, period) = (
+                ProcessCpu::of(self.etcd.pid())?,
+                self.interval * self.args.baseline_runs as u32,
+            );
+            std::thread::sleep(period);
+            self.idle_cpus = cpu.used()? / period.as_secs_f64();
+            println!("without backups, etcd uses {:.3} CPUs", self.idle_cpus);
+        }
+        Ok(PutLatencies::of(self.load.latencies()))
+    }
+
+    fn added_etcd_s(&self, cpu: &ProcessCpu, since: Instant) -> Result<f64> {
+        Ok(cpu.used()? - self.idle_cpus * since.elapsed().as_secs_f64())
+    }
+
+    fn measure_baseline(&self) -> Result<Measurements> {
+        let (saved, mut all) = (self.disk.join("saved.db"), Measurements::default());
+        for _ in 0..self.args.baseline_runs {
+            let (start, cpu) = (Instant::now(), ProcessCpu::of(self.etcd.pid())?);
+            self.load.latencies();
+            let save = measure(
+                Command::new(&self.programs.binaries.etcdctl)
+                    .args(["--endpoints", &self.etcd.endpoint, "snapshot", "save"])
+                    .arg(&saved),
+            )?;
+            let status = measure(
+                Command::new(&self.programs.etcdutl)
+                    .args(["snapshot", "status"])
+                    .arg(&saved),
+            )?;
+            all.puts.extend(self.load.latencies());
+            std::fs::remove_file(&saved)?;
+            std::thread::sleep(self.interval.saturating_sub(start.elapsed()));
+            let (own_s, etcd_s) = (save.cpu_s + status.cpu_s, self.added_etcd_s(&cpu, start)?);
+            println!("baseline: CPU {own_s:.2} s, and {etcd_s:.2} s in etcd");
+            all.costs.push(Cost {
+                wall_s: save.wall_s + status.wall_s,
+                cpu_s: own_s + etcd_s,
+                peak_mib: save.peak_mib.max(status.peak_mib),
+                written_mib: save.written_mib + status.written_mib,
+            });
+        }
+        Ok(all)
+    }
+
+    fn measure_server(&self) -> Result<Measurements> {
+        let (limit, repository) = (MemoryLimit::create()?, self.disk.join("backups"));
+        let mut command = limit.command(&self.programs.lifeboat);
+        command.args([
+            "backup-server",
+            "--listen=127.0.0.1:0",
+            "--endpoints",
+            &self.etcd.endpoint,
+        ]);
+        command
+            .arg(format!("--schedule=@every {}s", self.args.interval))
+            .args(&self.args.flags);
+        command
+            .arg("--data-dir")
+            .arg(self.etcd.data_dir())
+            .arg("--backup-dir")
+            .arg(&repository);
+        let mut server = Running(
+            command
+                .stderr(std::fs::File::create(
+                    target_dir().join("bench-backup.log"),
+                )?)
+                .spawn()?,
         );
-        Ok((cost, puts))
-    };
-    for turn in turns.iter().filter(|(name, _)| name.starts_with("backup")) {
-        backup(turn, ", first backup of the day")?;
-    }
-    let mut results: Vec<Measurements<'_>> = turns
-        .iter()
-        .map(|(name, _)| (*name, Vec::new(), Vec::new()))
-        .collect();
-    for _ in 0..args.runs {
-        for (turn, (_, costs, all_puts)) in turns.iter().zip(&mut results) {
-            let (cost, puts) = backup(turn, "")?;
-            costs.push(cost);
-            all_puts.extend(puts);
-        }
-    }
-    Ok(results)
-}
-
-/// The name and the commands of a tool under comparison.
-type Contender<'t> = (&'static str, Box<dyn Fn() -> Vec<Command> + 't>);
-
-pub(super) fn cluster_backup(
-    lifeboat: &Path,
-    server: &TestEtcd,
-    repository: &Path,
-    source: &str,
-) -> Command {
-    let mut command = Command::new(lifeboat);
-    command
-        .args(["cluster-backup", "--min-free", "1", "--source", source])
-        .args(["--endpoints", &server.endpoint])
-        .arg("--data-dir")
-        .arg(server.data_dir())
-        .arg("--backup-dir")
-        .arg(repository);
-    command
-}
-
-/// Runs at the priority of a nightly drill. An empty `PATH` disables the search for etcd.
-fn drill_command(lifeboat: &Path, disk: &Path, etcd: Option<&Path>) -> Command {
-    let mut command = Command::new("nice");
-    command.args(["-n19", "env", "PATH="]).arg(lifeboat);
-    command
-        .args(["drill", "--backup-dir"])
-        .arg(disk.join("auto"));
-    command.arg("--scratch-dir").arg(disk);
-    command.args(etcd.map(|etcd| format!("--etcd={}", etcd.display())));
-    command
-}
-
-/// The size that counts against the quota. The file itself grows in larger steps.
-fn database_mib(server: &TestEtcd) -> Result<f64> {
-    let status = server.etcdctl_ok(&["endpoint", "status", "-w", "json"]);
-    let status: serde_json::Value = serde_json::from_str(&status)?;
-    let bytes = status.pointer("/0/Status/dbSize");
-    let bytes = bytes.and_then(serde_json::Value::as_f64);
-    Ok(bytes.context("the status has no database size")? / f64::from(1 << 20))
-}
-
-pub(super) fn print_latencies(name: &str, puts: PutLatencies) {
-    println!(
-        "| {name} | {} | {:.1} ms | {:.1} ms | {:.1} ms | {:.1} ms |",
-        puts.number, puts.p50_ms, puts.p99_ms, puts.p999_ms, puts.worst_ms
-    );
-}
-
-/// A client that writes continuously.
-pub(super) struct Load {
-    stop: Arc<AtomicBool>,
-    took: Arc<Mutex<Vec<Duration>>>,
-    thread: Option<std::thread::JoinHandle<()>>,
-}
-
-impl Load {
-    const PUTS_PER_S: u64 = 200;
-
-    pub(super) fn start(server: &TestEtcd) -> Load {
-        let stop = Arc::new(AtomicBool::new(false));
-        let took = Arc::new(Mutex::new(Vec::new()));
-        let (stopped, client, taking) = (stop.clone(), server.client(), took.clone());
-        let thread = std::thread::spawn(move || {
-            let mut number = 0u64;
-            while !stopped.load(Ordering::Relaxed) {
-                let start = Instant::now();
-                // Unlike `put`, this survives a timeout, which counts as a slow put.
-                client.put_unless_full(format!("/load/{}", number % 1000).as_bytes(), &[7; 500]);
-                if let Ok(mut taking) = taking.lock() {
-                    taking.push(start.elapsed());
+        let (pid, mut all) = (server.0.id(), Measurements::default());
+        for sequence in 1..=self.args.warm_up + self.args.runs {
+            let (start, written_before, memory) =
+                (Instant::now(), written_mib(pid)?, PeakMemory::watch(pid));
+            let (own_cpu, etcd_cpu) = (ProcessCpu::of(pid)?, ProcessCpu::of(self.etcd.pid())?);
+            let mut puts = Vec::new();
+            let record = loop {
+                std::thread::sleep(POLL_INTERVAL);
+                puts.push((Instant::now(), self.load.latencies()));
+                ensure!(
+                    server.0.try_wait()?.is_none() && start.elapsed() < 20 * self.interval,
+                    "no backup was taken; see bench-backup.log"
+                );
+                if let Some(record) = newest_record(&repository)
+                    .filter(|record| number(record, "/sequence") >= sequence as f64)
+                {
+                    break record;
                 }
-                number += 1;
-                std::thread::sleep(Duration::from_millis(1000 / Self::PUTS_PER_S));
+            };
+            let steps = record
+                .get("took_ms")
+                .and_then(Value::as_object)
+                .context("no step times")?;
+            let wall_s = steps.values().filter_map(Value::as_f64).sum::<f64>() / 1000.0;
+            let (own_s, etcd_s) = (own_cpu.used()?, self.added_etcd_s(&etcd_cpu, start)?);
+            let cost = Cost {
+                wall_s,
+                cpu_s: own_s + etcd_s,
+                peak_mib: memory.finish_mib(),
+                written_mib: written_mib(pid)? - written_before,
+            };
+            let text = |name| record.get(name).unwrap_or(&Value::Null);
+            println!(
+                "backup {sequence}: {} ({}); CPU {own_s:.2} s, and {etcd_s:.2} s in etcd; {:.0} MiB of \
+                 memory; {:.1} MiB written, {:.1} of {:.0} MiB changed; {}",
+                text("source"),
+                text("source_reason"),
+                cost.peak_mib,
+                cost.written_mib,
+                number(&record, "/changed_bytes") / MIB,
+                number(&record, "/snapshot/size_bytes") / MIB,
+                text("took_ms")
+            );
+            if sequence > self.args.warm_up {
+                all.costs.push(cost);
+                puts.retain(|(at, _)| at.elapsed().as_secs_f64() < wall_s);
+                all.puts
+                    .extend(puts.into_iter().flat_map(|(_, latencies)| latencies));
             }
-        });
-        Load {
-            stop,
-            took,
-            thread: Some(thread),
         }
-    }
-
-    /// Returns the latency of each put since the last call.
-    pub(super) fn latencies(&self) -> Vec<Duration> {
-        let taken = self.took.lock().map(|mut took| std::mem::take(&mut *took));
-        taken.unwrap_or_default()
+        Ok(all)
     }
 }
 
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
-    }
+fn number(record: &Value, pointer: &str) -> f64 {
+    record
+        .pointer(pointer)
+        .and_then(Value::as_f64)
+        .unwrap_or(f64::NAN)
+}
+
+fn newest_record(repository: &Path) -> Option<Value> {
+    let newest = repository
+        .read_dir()
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path())
+        .max()?;
+    // Staging directories are hidden.
+    newest
+        .file_name()?
+        .to_str()
+        .filter(|name| !name.starts_with('.'))?;
+    serde_json::from_slice(&std::fs::read(newest.join("backup.json")).ok()?).ok()
+}
+
+/// Excludes temporary files that were removed before they reached the disk (`proc_pid_io(5)`).
+fn written_mib(pid: u32) -> Result<f64> {
+    let counters = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+    let counter = |name| {
+        counters
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok())
+            .context("no I/O counters")
+    };
+    Ok((counter("write_bytes: ")? - counter("cancelled_write_bytes: ")?) / MIB)
 }

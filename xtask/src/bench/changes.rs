@@ -1,8 +1,8 @@
 //! Measures what continuous off-site backup costs etcd and the backup server.
 
-use super::backup::{Load, print_latencies};
 use super::cost::ProcessCpu;
 use super::filled::filled_server;
+use super::load::{Load, print_latencies};
 use super::memory::Running;
 use super::programs::{self, Programs};
 use super::report::PutLatencies;
@@ -47,7 +47,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
             .current_dir(dir),
     )?;
     std::fs::write(dir.join("key.pub"), key)?;
-    let load = Load::start(&etcd);
+    let load = Load::start(&etcd, 200, None);
     let mut results = [
         ("backups only", Vec::new()),
         ("--offsite-changes=10s", Vec::new()),

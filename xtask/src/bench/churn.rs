@@ -1,9 +1,9 @@
 //! Benchmarks the disk usage and the duration of many backups of a changing database.
 
-use super::backup::cluster_backup;
 use super::cost::{Cost, measure};
 use super::filled::filled_server;
 use super::mounted::{Mounted, pieces};
+use super::programs::cluster_backup;
 use super::programs::{self, Programs};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;

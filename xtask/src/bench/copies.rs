@@ -1,8 +1,8 @@
 //! Benchmarks off-site uploads of a changing database against restic and full compressed copies.
 
-use super::backup::cluster_backup;
 use super::cost::{Cost, measure, median};
 use super::filled::filled_server;
+use super::programs::cluster_backup;
 use super::programs::{self, Programs};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;

@@ -75,3 +75,55 @@ pub(super) fn filled_server(
     }));
     server
 }
+
+pub(super) fn pod_key(number: u64) -> String {
+    format!(
+        "/registry/pods/namespace-{:04}/pod-{number:08}",
+        number % 97
+    )
+}
+
+/// Starts a server on `disk` and writes each key once, so that a compaction leaves it full.
+pub(super) fn server_with_objects(
+    binaries: &EtcdInstallation,
+    (keys, value_bytes): (u64, usize),
+    disk: &Path,
+) -> TestEtcd {
+    let flags = [
+        "--quota-backend-bytes=34359738368",
+        "--max-txn-ops=1000",
+        // Otherwise etcd keeps all the large transactions in memory and in its WAL.
+        "--snapshot-count=1000",
+        "--snapshot-catchup-entries=100",
+    ];
+    let options = TestEtcdOptions {
+        flags: flags.map(String::from).into(),
+        disk: Some(disk.into()),
+        ..TestEtcdOptions::default()
+    };
+    let server = TestEtcd::start_with(binaries, &options);
+    println!(
+        "filling etcd {} with {keys} keys of {value_bytes} bytes",
+        binaries.version
+    );
+    let (client, count) = (
+        server.client(),
+        ((1 << 20) / value_bytes).clamp(1, 1000) as u64,
+    );
+    let put = |number: u64| {
+        TxnOperation::Put(
+            pod_key(number).into_bytes(),
+            number.to_le_bytes().repeat(value_bytes / 8),
+            0,
+        )
+    };
+    let mut batches = (0..keys)
+        .step_by(count as usize)
+        .map(|first| (first..keys.min(first + count)).map(put).collect())
+        .peekable();
+    // etcd times out if too many large transactions wait.
+    while batches.peek().is_some() {
+        client.transact_many(batches.by_ref().take(4));
+    }
+    server
+}

@@ -5,8 +5,11 @@ mod changes;
 mod churn;
 mod copies;
 mod cost;
+mod drill;
 mod filled;
+mod load;
 mod memory;
+mod memory_limit;
 mod mounted;
 mod objects;
 mod programs;
@@ -31,9 +34,11 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// Benchmark verified backups of a member under write load, streamed and from the database
-    /// file, against `etcdctl snapshot save` and `etcdutl snapshot status`
+    /// Benchmark a backup server against `etcdctl snapshot save` and `etcdutl snapshot status`, under
+    /// write load and compaction
     Backup(backup::Args),
+    /// Compare restore drills with a backup on the same disk, under write load
+    Drill(drill::Args),
     /// Measure etcd's put latency with and without continuous off-site backup
     Changes(changes::Args),
     /// Measure the total disk usage of many backups of a changing database
@@ -83,6 +88,7 @@ enum What {
 pub(crate) fn run(args: &Args) -> Result<()> {
     match &args.what {
         What::Backup(args) => backup::run(args),
+        What::Drill(args) => drill::run(args),
         What::Changes(args) => changes::run(args),
         What::Churn(args) => churn::run(args),
         What::Copies(args) => copies::run(args),

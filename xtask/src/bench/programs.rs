@@ -3,7 +3,9 @@
 use crate::dist;
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use test_support::etcd_binaries::{EtcdInstallation, EtcdMinorVersion, find};
+use test_support::etcd_server::TestEtcd;
 use xtask::etcd;
 
 pub(super) struct Programs {
@@ -30,4 +32,21 @@ pub(super) fn provide(program: Option<&Path>) -> Result<Programs> {
             None => dist::build_here()?.path,
         },
     })
+}
+
+pub(super) fn cluster_backup(
+    lifeboat: &Path,
+    server: &TestEtcd,
+    repository: &Path,
+    source: &str,
+) -> Command {
+    let mut command = Command::new(lifeboat);
+    command
+        .args(["cluster-backup", "--min-free", "1", "--source", source])
+        .args(["--endpoints", &server.endpoint])
+        .arg("--data-dir")
+        .arg(server.data_dir())
+        .arg("--backup-dir")
+        .arg(repository);
+    command
 }
