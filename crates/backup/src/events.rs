@@ -54,9 +54,9 @@ pub enum BackupRunEvent {
          backup {0} is too fragmented on disk"
     )]
     FragmentedBase(String),
-    /// The filesystem supports reflinks, but a full backup is written for the given reason.
+    /// An incremental backup was possible, but a full backup is written for the given reason.
     #[error("writing a full backup instead of an incremental one: {0}")]
-    ReflinkUnused(String),
+    IncrementalFailed(String),
     #[error("writing a full backup, because an expired snapshot file cannot be reused: {0}")]
     SpareUnused(String),
     #[error("streaming the snapshot because {reason}: {detail}")]

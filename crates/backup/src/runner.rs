@@ -346,7 +346,7 @@ impl BackupRunner {
             // A disk can retry a bad sector for minutes, and every run would read it again.
             if this.has_hung && has_space && shares_pages {
                 let problem = "the disk was unresponsive during the previous backup";
-                (this.on_event)(BackupRunEvent::ReflinkUnused(problem.into()));
+                (this.on_event)(BackupRunEvent::IncrementalFailed(problem.into()));
                 return Ok(InitialContent::Empty);
             }
             let base = BaseSnapshot::find(&this.repository, &status, has_space, &*this.on_event)?;

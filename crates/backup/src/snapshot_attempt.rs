@@ -132,8 +132,8 @@ impl BackupRunner {
         };
         let (captured, copied) = self.take(attempt, &mut took).await?;
         took.end(source.name());
-        if let Some(problem) = &captured.written.clone_error {
-            (self.on_event)(BackupRunEvent::ReflinkUnused(problem.clone()));
+        if let Some(problem) = &captured.written.reuse_error {
+            (self.on_event)(BackupRunEvent::IncrementalFailed(problem.clone()));
         }
         if let Some(shared) = &captured.written.shared
             && let Some(problem) = shared.damage.clone()

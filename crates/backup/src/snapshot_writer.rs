@@ -44,8 +44,8 @@ pub(crate) struct SnapshotWriter {
     cloned: Option<ClonedBase>,
     /// Reads the previous contents of a reused file.
     reused: Option<UncachedFile>,
-    /// Why the base could not be cloned.
-    clone_error: Option<String>,
+    /// Why the initial content could not be used.
+    reuse_error: Option<String>,
     space: SpaceGuard,
     chunk: Vec<u8>,
     /// The file offset of `chunk`.
@@ -76,8 +76,8 @@ pub(crate) struct WrittenSnapshot {
     /// `None` if the file started empty.
     pub(crate) changed_bytes: Option<u64>,
     pub(crate) shared: Option<PageSharing>,
-    /// Why the base could not be cloned. `None` if the filesystem lacks reflinks.
-    pub(crate) clone_error: Option<String>,
+    /// Why the initial content could not be used. `None` if the filesystem lacks reflinks.
+    pub(crate) reuse_error: Option<String>,
 }
 
 pub(crate) struct PageSharing {
@@ -95,13 +95,24 @@ impl SnapshotWriter {
         initial: InitialContent,
         space: SpaceGuard,
     ) -> Result<Self> {
-        let (file, reused) = match initial {
-            InitialContent::Spare => reuse(&space.repository.spare_path(), path),
-            _ => durable_file::create(path).map(|file| (file, None)),
+        let (mut cloned, mut reused, mut reuse_error) = (None, None, None);
+        if matches!(initial, InitialContent::Spare) {
+            let spare = space.repository.spare_path();
+            match durable_file::rename(&spare, path) {
+                Ok(()) => reused = Some(open_reused(&spare, path).map_err(write_error(path))?),
+                // Before Linux 5.19, Landlock denies every move to another directory (`landlock(7)`).
+                Err(error) => {
+                    reuse_error = Some(format!("cannot move {}: {error}", spare.display()));
+                    durable_file::remove_file_if_exists(&spare).map_err(write_error(&spare))?;
+                }
+            }
         }
-        .map_err(write_error(path))?;
-        let mut cloned = None;
-        let mut clone_error = None;
+        let open = if reused.is_some() {
+            durable_file::open_to_overwrite
+        } else {
+            durable_file::create
+        };
+        let file = open(path).map_err(write_error(path))?;
         let has_base = matches!(initial, InitialContent::Reflink(_));
         if let InitialContent::Reflink(base) = initial {
             let hashes = base.block_hashes();
@@ -119,7 +130,7 @@ impl SnapshotWriter {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    clone_error = Some(format!("cannot reuse backup {}: {error}", base.name()))
+                    reuse_error = Some(format!("cannot reuse backup {}: {error}", base.name()))
                 }
             }
         }
@@ -140,7 +151,7 @@ impl SnapshotWriter {
             file,
             cloned,
             reused,
-            clone_error,
+            reuse_error,
             space,
             chunk: Vec::with_capacity(CHUNK_BYTES),
             offset: 0,
@@ -194,7 +205,7 @@ impl SnapshotWriter {
                 base_name: cloned.base.name().into(),
                 damage: cloned.damage,
             }),
-            clone_error: self.clone_error,
+            reuse_error: self.reuse_error,
         })
     }
 
@@ -314,19 +325,11 @@ impl ClonedBase {
     }
 }
 
-/// Moves the spare file to `path`, and opens it for writing and for reading from the disk.
-fn reuse(spare: &Path, path: &Path) -> io::Result<(File, Option<UncachedFile>)> {
-    // Before Linux 5.19, Landlock denies every move to another directory (`landlock(7)`).
-    if durable_file::rename(spare, path).is_err() {
-        durable_file::remove_file_if_exists(spare)?;
-        return Ok((durable_file::create(path)?, None));
-    }
+/// Opens the former spare file for reading from the disk.
+fn open_reused(spare: &Path, path: &Path) -> io::Result<UncachedFile> {
     // The old name must not survive a crash as a second link to a published backup.
     spare.parent().map_or(Ok(()), durable_file::sync_dir)?;
-    Ok((
-        durable_file::open_to_overwrite(path)?,
-        Some(UncachedFile::open(path).map_err(io::Error::other)?),
-    ))
+    UncachedFile::open(path).map_err(io::Error::other)
 }
 
 /// Returns the byte ranges of the pages that differ, including gaps of up to `max_gap_pages`.

@@ -274,7 +274,8 @@ impl Bench<'_> {
             let (own_s, etcd_s) = (own_cpu.used()?, self.added_etcd_s(&etcd_cpu, start)?);
             let cost = Cost {
                 wall_s,
-                cpu_s: own_s + etcd_s,
+                // Noise in etcd's share must not reduce the server's own.
+                cpu_s: own_s + etcd_s.max(0.0),
                 peak_mib: memory.finish_mib(),
                 written_mib: written_mib(pid)? - written_before,
             };

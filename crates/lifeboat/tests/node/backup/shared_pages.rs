@@ -1,7 +1,7 @@
 //! Tests that backups share unchanged pages on filesystems with reflinks.
 
 use crate::support::node;
-use crate::support::node::on_disk::{backup, put_in_pieces, server_on, shares, snapshot};
+use crate::support::node::on_disk::{Commits, backup, put_in_pieces, server_on, shares, snapshot};
 use crate::support::node::{
     assert_all_whole, backup_command, backup_once, fill_with_noise, lifeboat, names, text, told,
     wait_until,
@@ -365,6 +365,7 @@ fn killed_or_failed_run_leaves_shared_backups_unchanged() {
         output.status.success()
     };
     for source in ["stream", "file"] {
+        let _commits = (source == "file").then(|| Commits::start(&server));
         let mut steps = 1;
         while !run(source, "LIFEBOAT_TEST_KILLED_AT_STEP", &steps.to_string()) {
             steps += 1;
