@@ -140,7 +140,15 @@ fn compare(
     let before = segments.iter().rfind(is_before);
     let head = log.segment(before.unwrap_or(first)).ok()?;
     let compared = match before {
-        Some(_) => database.has_last_record(head.head()).ok()?,
+        Some(_) => database.has_last_record(head.head()).ok()?.or_else(|| {
+            // After a merge, that record can be long compacted. Without other evidence, a restored
+            // cluster that still has it would be the better match.
+            let containing = segments
+                .iter()
+                .filter(|name| name.after.main() < backup.revision && !is_before(name));
+            let (history, _) = log.history_from_segments(containing);
+            history.continues(&database).ok().filter(|is_same| *is_same)
+        }),
         None if first.after.main() <= backup.revision => {
             let (history, _) = log.history_from_segments(std::iter::once(first));
             Some(history.continues(&database).ok()?)

@@ -3,6 +3,7 @@
 mod during_backup;
 mod fixture;
 mod omitted_changes;
+mod rolled_back;
 mod unrecorded;
 mod unscheduled_backups;
 mod verification;
