@@ -118,7 +118,7 @@ pub(crate) fn runs_here(built: &ReleaseBinary) -> bool {
     built.target.is_here()
 }
 
-fn file_name(target: &Target) -> String {
+pub(crate) fn file_name(target: &Target) -> String {
     format!("etcd-lifeboat-linux-{}", target.architecture)
 }
 

@@ -63,6 +63,31 @@ impl MemberClient {
         Ok(response.count.unsigned_abs())
     }
 
+    /// Returns the first `limit` names below `dir` and a slash, and how many there are in all.
+    pub async fn list_directory(
+        &self,
+        dir: &str,
+        limit: i64,
+    ) -> Result<(Vec<String>, u64), MemberError> {
+        let range = api::RangeRequest {
+            key: format!("{dir}/").into(),
+            range_end: format!("{dir}0").into(),
+            limit,
+            ..api::RangeRequest::default()
+        };
+        let client = KvClient::new(self.channel.clone());
+        let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
+        let pending = client.range(self.request(range, REQUEST_TIMEOUT));
+        let response = self
+            .call("a read request", REQUEST_TIMEOUT, pending)
+            .await?;
+        let names = response.kvs.iter().filter_map(|encoded| {
+            let record = api::KeyValue::decode(encoded.as_slice()).ok()?;
+            Some(String::from_utf8_lossy(record.key.get(dir.len() + 1..)?).into_owned())
+        });
+        Ok((names.collect(), response.count.unsigned_abs()))
+    }
+
     /// Deletes the keys that start with `dir` and a slash.
     pub async fn delete_directory(&self, dir: &str) -> Result<(), MemberError> {
         // In ASCII, the digit 0 follows the slash.

@@ -12,7 +12,7 @@ use commands::objects::kubectl_plugin;
 use commands::objects::{object_history, restore_keys};
 use commands::{
     backup, backup_server, cluster_restore, diff, documentation, hold, list, logbook, prune,
-    restore, send_backup, space, verify,
+    recover, restore, send_backup, space, verify,
 };
 #[cfg(feature = "kubernetes")]
 use commands::{
@@ -80,6 +80,7 @@ enum Command {
     Offsite(commands::offsite::Args),
     #[command(name = "prune", alias = "prune-backups")]
     PruneBackups(prune::Args),
+    Recover(Box<recover::Args>),
     #[cfg(feature = "kubernetes")]
     #[command(hide = true)]
     RequestBackup(request_backup::Args),
@@ -163,10 +164,11 @@ impl Command {
             Command::UiSession(_) | Command::VolumeServer(_) => true,
             #[cfg(feature = "offsite")]
             Command::Offsite(_) => true,
-            // `cluster-restore` and `drill` start etcd.
+            // `cluster-restore` and `drill` start etcd, and `recover` starts ssh.
             Command::ClusterRestore(_)
             | Command::Drill(_)
             | Command::DrillWorker(_)
+            | Command::Recover(_)
             | Command::Completions(_)
             | Command::ManPages(_)
             | Command::Version => false,
@@ -192,6 +194,7 @@ impl Command {
 #[command(
     name = "kubectl-lifeboat",
     bin_name = "kubectl lifeboat",
+    mut_subcommand("recover", help::with_plugin_examples),
     mut_subcommand("verify", help::with_plugin_examples),
     version,
     long_version = VERSION.as_str(),
@@ -229,6 +232,7 @@ enum PluginCommand {
     Offsite(Box<commands::offsite::ReadCommand>),
     #[command(name = "restore", aliases = ["put-back", "undelete"])]
     PutBack(Box<commands::restore_objects::Args>),
+    Recover(Box<recover::Args>),
     #[command(after_help = "\
 Examples:
   kubectl lifeboat runbook > runbook.md
@@ -276,6 +280,7 @@ fn run() -> ExitCode {
                     commands::offsite::read(*command)
                 }
                 PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
+                PluginCommand::Recover(args) => recover::run(*args),
                 PluginCommand::Report(args) => commands::report::run(args),
                 PluginCommand::Runbook(args) => runbook::run(args),
                 PluginCommand::Space(args) => space::kubectl_plugin::run(*args),
@@ -330,6 +335,7 @@ fn run() -> ExitCode {
         Command::PruneBackups(args) => prune::run(args),
         #[cfg(feature = "kubernetes")]
         Command::RequestBackup(args) => request_backup::run(args),
+        Command::Recover(args) => recover::run(*args),
         Command::Restore(args) => restore::run(args),
         Command::RestoreKeys(args) => restore_keys::run(*args),
         #[cfg(feature = "kubernetes")]

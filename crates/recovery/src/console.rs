@@ -9,6 +9,8 @@ use restore::recovery_options::ranking::RecoveryOption;
 pub enum ConsoleMessage<'s> {
     /// A one-line progress message.
     Step(&'s str),
+    /// A problem that does not stop the operation.
+    Warning(&'s str),
     /// An explanation of an automatic choice.
     Reason(&'s str),
     /// A multi-line summary of the outcome and the next steps.
@@ -44,6 +46,10 @@ pub trait Console {
 impl dyn Console + '_ {
     pub fn report(&self, text: &str) {
         self.show(ConsoleMessage::Step(text));
+    }
+
+    pub fn warn(&self, text: &str) {
+        self.show(ConsoleMessage::Warning(text));
     }
 
     pub fn print(&self, text: &str) {

@@ -4,7 +4,7 @@ use crate::control_plane::ControlPlaneError;
 use disk::DiskHangError;
 use disk::regular_file::FileOpenError;
 use etcd_client::MemberError;
-use platform::PlatformError;
+use platform::{Platform, PlatformError};
 use repository::directory::RepositoryError;
 use restore::new_cluster::initial_cluster::InitialClusterError;
 use restore::new_cluster::token::InvalidRestoreId;
@@ -15,8 +15,13 @@ use std::io;
 #[derive(Debug)]
 pub struct PlatformRestoreAdvice {
     pub text: String,
+    pub platform: Platform,
+    /// The revision that the steps in `text` restore, if they restore any data.
+    pub revision: Option<i64>,
     /// Whether this node's etcd has quorum, so that no action is needed.
     pub has_quorum: bool,
+    /// Whether the other members have quorum without this one.
+    pub is_member_lost: bool,
     /// Whether the machine has no control plane, and the backup can provide one.
     pub is_new_machine: bool,
 }

@@ -2,8 +2,9 @@
 
 use super::console::Console;
 use super::local_node::LocalNode;
+use crate::data_history::name_or_id;
 use crate::diagnosis::{CorruptAlarm, DiagnosisInputs, LocalMemberState, needs_options};
-use crate::inspect::node_and_peers::{name_or_id, survey};
+use crate::inspect::node_facts::survey_fully;
 use crate::inspect::{component_logs, recovery_options};
 use crate::preflight::checks::{check_disk, without_reassurance};
 use etcd_client::{AlarmKind, MemberClient, MemberError};
@@ -11,12 +12,12 @@ use restore::recovery_options::ranking::best_recovery_option;
 
 /// Inspects the node. Changes nothing apart from temporary files, which are removed afterward.
 pub async fn diagnose(node: &LocalNode, console: &dyn Console) -> DiagnosisInputs {
-    let mut inputs = survey(node).await.facts;
+    let mut inputs = survey_fully(node).await.facts;
     let has_quorum = matches!(inputs.member, LocalMemberState::Quorum { .. });
     if has_quorum {
         match corrupt_alarms(node).await {
             Ok(alarms) => inputs.corrupt_alarms = alarms,
-            Err(error) => console.report(&format!("warning: cannot list etcd alarms: {error}")),
+            Err(error) => console.warn(&format!("cannot list etcd alarms: {error}")),
         }
     }
     if matches!(inputs.member, LocalMemberState::Silent { .. }) {
@@ -33,9 +34,9 @@ pub async fn diagnose(node: &LocalNode, console: &dyn Console) -> DiagnosisInput
     }
     // A lack of space or quota can be fixed, so it is no reason to propose older data.
     let local = best_recovery_option(&inputs.options).filter(|best| best.source.backup().is_none());
-    if let Some(Err(obstacle)) = local.map(|local| check_disk(node, local)) {
-        console.report(&format!(
-            "warning: --newest will fail until this is resolved: {}",
+    if let Some(Err(obstacle)) = local.map(|local| check_disk(node, &local.source)) {
+        console.warn(&format!(
+            "--newest will fail until this is resolved: {}",
             without_reassurance(&obstacle)
         ));
     }

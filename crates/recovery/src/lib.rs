@@ -1,4 +1,4 @@
-//! Restores a node's control plane step by step.
+//! Restores a node's control plane step by step, and coordinates those steps across a cluster.
 //!
 //! The crate prints nothing. A [`Console`] shows progress and asks for confirmation.
 //!
@@ -10,6 +10,9 @@
 pub mod backup_compatibility;
 mod console;
 mod control_plane;
+pub mod coordinator;
+mod data_history;
+pub mod decision;
 pub mod diagnosis;
 mod error;
 mod gather_diagnosis_inputs;
@@ -26,6 +29,7 @@ mod preflight;
 mod restore_request;
 #[cfg(feature = "kubernetes")]
 pub mod runbook;
+mod session;
 
 pub use console::{Console, ConsoleMessage};
 pub use control_plane::{ControlPlaneError, JournalFile};
@@ -37,8 +41,9 @@ pub use inspect::etcd_binary::{
 pub use inspect::node_and_peers::peers_with_quorum;
 pub use local_node::LocalNode;
 pub use operations::fence::fence_node;
-pub use operations::join_and_resume::{continue_operation, join, resume};
+pub use operations::join_and_resume::{JoinPolicy, continue_operation, join, resume};
 pub use operations::restore::restore;
 pub use operations::restore_new_machine::NewMachine;
 pub use operations::rollback::{force_roll_back, roll_back};
 pub use restore_request::{ClusterRestoreOptions, RestoreFrom};
+pub use session::{LockHolder, Session, SessionSettings};

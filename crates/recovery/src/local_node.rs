@@ -326,6 +326,12 @@ impl LocalNode {
             .component(ControlPlaneComponent::KubeApiserver)
     }
 
+    /// Returns whether the node runs controllers that a restore can keep stopped.
+    pub(crate) fn has_controllers(&self) -> bool {
+        let manager = ControlPlaneComponent::KubeControllerManager;
+        self.control_plane.component(manager).is_some()
+    }
+
     pub(crate) fn etcd_processes(&self) -> Result<Vec<i32>> {
         let etcd = self.etcd_component()?;
         Ok(self.manager.processes(&etcd.started_by, &etcd.command)?)

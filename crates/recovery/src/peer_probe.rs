@@ -1,5 +1,7 @@
 //! Locates and probes the other members of the cluster.
 
+use crate::data_history;
+use crate::decision::facts::{BackupFacts, RunningCluster};
 use crate::diagnosis::{PeerState, ProbedPeer};
 use etcd_client::{ConnectionConfig, MemberClient, fetch_peer_client_urls};
 use policy::metadata::BackupMetadata;
@@ -18,10 +20,28 @@ pub(crate) struct PeerEndpoint {
     pub(crate) url: String,
     pub(crate) cluster_id: u64,
     pub(crate) has_quorum: bool,
+    /// Whether its cluster has lost the data of this node's backup.
+    pub(crate) is_reset: bool,
+}
+
+/// What a probe needs to tell whether a peer has the cluster's data.
+#[derive(Clone, Default)]
+pub(super) struct ExpectedData {
+    /// The keys at which the `kube-system` namespace may be stored.
+    pub(super) namespace_keys: Vec<String>,
+    pub(super) backup: Option<BackupFacts>,
+}
+
+impl ExpectedData {
+    pub(super) fn is_lost_in(&self, cluster: &RunningCluster) -> bool {
+        let backup = self.backup.as_ref();
+        backup.is_some_and(|backup| backup.shows_reset(&cluster.history, Some(cluster.revision)))
+    }
 }
 
 pub(super) struct PeerAddresses {
     pub(super) name: String,
+    pub(super) id: Option<u64>,
     pub(super) peer_urls: Vec<String>,
     pub(super) client_urls: Vec<String>,
 }
@@ -31,6 +51,7 @@ pub(super) type PeerUrlsByName = BTreeMap<String, Vec<String>>;
 pub(super) fn peers_from_urls(members: &PeerUrlsByName) -> Vec<PeerAddresses> {
     let peers = members.iter().map(|(name, peer_urls)| PeerAddresses {
         name: name.clone(),
+        id: None,
         peer_urls: peer_urls.clone(),
         client_urls: Vec::new(),
     });
@@ -50,10 +71,12 @@ pub(super) fn peer_urls_by_name(record: &BackupMetadata) -> PeerUrlsByName {
     members.collect()
 }
 
-/// Returns the endpoints of the members that have quorum, connecting with `local`'s certificates.
+/// Returns the endpoints of the members that have quorum and the expected data, connecting with
+/// `local`'s certificates.
 pub(super) async fn endpoints_with_quorum(
     members: &PeerUrlsByName,
     local: &ConnectionConfig,
+    expected: &ExpectedData,
 ) -> Vec<PeerEndpoint> {
     let mut probes = JoinSet::new();
     for peer in peers_from_urls(members) {
@@ -63,11 +86,11 @@ pub(super) async fn endpoints_with_quorum(
                 endpoint,
                 ..local.clone()
             });
-        probes.spawn(probe_peer(peer, connections.collect()));
+        probes.spawn(probe_peer(peer, connections.collect(), expected.clone()));
     }
     let probed = probes.join_all().await.into_iter();
     let mut endpoints: Vec<_> = probed.filter_map(|(_, endpoint)| endpoint).collect();
-    endpoints.retain(|live| live.has_quorum);
+    endpoints.retain(|live| live.has_quorum && !live.is_reset);
     endpoints.sort_by(|live, other| live.name.cmp(&other.name));
     endpoints
 }
@@ -108,31 +131,35 @@ pub(super) fn client_endpoints(peer: &PeerAddresses, local: &str) -> Vec<String>
 pub(super) async fn probe_peer(
     peer: PeerAddresses,
     connections: Vec<ConnectionConfig>,
+    expected: ExpectedData,
 ) -> (ProbedPeer, Option<PeerEndpoint>) {
     let mut state = PeerState::Unreachable;
-    let mut endpoint = None;
+    let (mut endpoint, mut cluster) = (None, None);
     for connection in connections {
-        let found = match probe_client_endpoint(&connection).await {
-            Ok((cluster_id, has_quorum)) => {
-                if has_quorum || endpoint.is_none() {
+        let found = match probe_client_endpoint(&connection, &expected.namespace_keys).await {
+            Ok((cluster_id, with_quorum)) => {
+                let found = match &with_quorum {
+                    Some(cluster) if expected.is_lost_in(cluster) => PeerState::Reset,
+                    Some(_) => PeerState::Quorum,
+                    None => PeerState::Answers,
+                };
+                if found < state || endpoint.is_none() {
                     endpoint = Some(PeerEndpoint {
                         name: peer.name.clone(),
                         url: connection.endpoint,
                         cluster_id,
-                        has_quorum,
+                        has_quorum: with_quorum.is_some(),
+                        is_reset: found == PeerState::Reset,
                     });
+                    cluster = with_quorum;
                 }
-                if has_quorum {
-                    PeerState::Quorum
-                } else {
-                    PeerState::Answers
-                }
+                found
             }
             Err(state) => state,
         };
         state = state.min(found);
     }
-    if !matches!(state, PeerState::Quorum | PeerState::Answers) {
+    if state > PeerState::Answers {
         for url in &peer.peer_urls {
             state = state.min(probe_tcp(url).await);
         }
@@ -141,18 +168,29 @@ pub(super) async fn probe_peer(
         name: peer.name,
         urls: peer.peer_urls,
         state,
+        id: peer.id.map(|id| format!("{id:x}")),
+        cluster: cluster.unwrap_or_default(),
     };
     (facts, endpoint)
 }
 
-/// Returns the member's cluster ID and whether it reports quorum, which may require authentication.
-async fn probe_client_endpoint(connection: &ConnectionConfig) -> Result<(u64, bool), PeerState> {
+/// Returns the member's cluster ID, and its cluster if it reports quorum, which may require
+/// authentication.
+pub(super) async fn probe_client_endpoint(
+    connection: &ConnectionConfig,
+    namespace_keys: &[String],
+) -> Result<(u64, Option<RunningCluster>), PeerState> {
     // Even if TLS fails, a TCP probe shows whether anything is listening.
     let Ok(member) = MemberClient::connect(connection).await else {
         return Err(probe_tcp(&connection.endpoint).await);
     };
     match (member.linearizable_revision().await, member.status().await) {
-        (revision, Ok(status)) => Ok((status.cluster_id, matches!(revision, Ok(Some(_))))),
+        (Ok(Some(revision)), Ok(status)) => {
+            let id = status.cluster_id;
+            let cluster = data_history::of_running(&member, (id, revision), namespace_keys).await;
+            Ok((id, Some(cluster)))
+        }
+        (_, Ok(status)) => Ok((status.cluster_id, None)),
         _ => Err(PeerState::Answers),
     }
 }

@@ -5,16 +5,21 @@
 //! The commands are printed rather than run, because the tests do not cover these platforms.
 
 use super::new_machine_instructions;
-use super::peer_probe::{PeerEndpoint, endpoints_with_quorum, peer_urls_by_name};
+use super::peer_probe::{
+    ExpectedData, PeerEndpoint, endpoints_with_quorum, peer_urls_by_name, probe_client_endpoint,
+};
+use crate::data_history;
+use crate::decision::facts::BackupFacts;
 use crate::error::bail;
 use crate::error::{PlatformRestoreAdvice, Result};
 use crate::instructions::{cluster_restore, kops, openshift, rancher};
 use crate::restore_request::{ClusterRestoreOptions, RestoreFrom};
 use disk::progress::NoopMonitor;
 use disk::regular_file::read_small;
-use etcd_client::{ConnectionConfig, MemberClient};
+use etcd_client::ConnectionConfig;
 use host::host_root::HostRoot;
 use jiff::Timestamp;
+use kubernetes_objects::cluster_namespace_keys;
 use platform::control_plane::MANIFESTS_DIR;
 use platform::rancher::{RancherServerConfig, bootstrap_key, read_server};
 use platform::{LocatedEtcd, Platform};
@@ -62,25 +67,46 @@ pub(super) async fn platform_restore_advice(
     requested: Option<&ClusterRestoreOptions>,
     own_member: &ConnectionConfig,
 ) -> Result<PlatformRestoreAdvice> {
-    let has_quorum = has_quorum(own_member).await;
+    let best = best_backup_of_cluster(etcd, backups);
+    let record = best.as_ref().and_then(RepositoryEntry::metadata);
+    let backup = best.as_ref().zip(record).map(|(entry, record)| {
+        let history = data_history::of_backup(&backups.join(&entry.name), Some(record), &[]);
+        BackupFacts {
+            history,
+            revision: record.snapshot.revision,
+        }
+    });
+    let expected = ExpectedData {
+        namespace_keys: cluster_namespace_keys().into(),
+        backup,
+    };
+    let own = probe_client_endpoint(own_member, &expected.namespace_keys).await;
+    let has_quorum = matches!(&own, Ok((_, Some(cluster))) if !expected.is_lost_in(cluster));
     let from = restore_from(requested);
     if !has_quorum && !matches!(from, RestoreFrom::Backup(..)) {
-        let others = others_with_quorum(etcd, backups, own_member).await;
+        let members = record.map(peer_urls_by_name).unwrap_or_default();
+        let others = endpoints_with_quorum(&members, own_member, &expected).await;
         if !others.is_empty() {
             let text = repair_member_instructions(etcd, &others)?;
             return Ok(PlatformRestoreAdvice {
                 text,
+                platform: etcd.platform,
+                revision: None,
+                is_member_lost: true,
                 has_quorum,
                 is_new_machine: false,
             });
         }
     }
-    let text = instructions(etcd, backups, requested, has_quorum)?;
+    let (text, revision) = instructions(etcd, backups, requested, has_quorum)?;
     let is_new_machine = etcd.platform == Platform::Plain
         && !has_quorum
         && new_machine_instructions::is_supported(backups, from);
     Ok(PlatformRestoreAdvice {
         text,
+        platform: etcd.platform,
+        revision,
+        is_member_lost: false,
         has_quorum,
         is_new_machine,
     })
@@ -89,19 +115,6 @@ pub(super) async fn platform_restore_advice(
 /// A diagnosis recommends what `--newest` would restore.
 fn restore_from(requested: Option<&ClusterRestoreOptions>) -> &RestoreFrom {
     requested.map_or(&RestoreFrom::Newest, |options| &options.from)
-}
-
-/// Returns the members in the newest backup that have quorum without this node.
-async fn others_with_quorum(
-    etcd: &LocatedEtcd,
-    backups: &Path,
-    own_member: &ConnectionConfig,
-) -> Vec<PeerEndpoint> {
-    let best = best_backup_of_cluster(etcd, backups);
-    match best.as_ref().and_then(|best| best.metadata()) {
-        Some(record) => endpoints_with_quorum(&peer_urls_by_name(record), own_member).await,
-        None => Vec::new(),
-    }
 }
 
 fn url_host(url: &str) -> Option<String> {
@@ -137,12 +150,13 @@ fn repair_member_instructions(etcd: &LocatedEtcd, others: &[PeerEndpoint]) -> Re
     Ok(lines.join("\n"))
 }
 
+/// Also returns the revision that the instructions restore.
 fn instructions(
     etcd: &LocatedEtcd,
     backups: &Path,
     requested: Option<&ClusterRestoreOptions>,
     has_quorum: bool,
-) -> Result<String> {
+) -> Result<(String, Option<i64>)> {
     let from = restore_from(requested);
     let name = etcd.platform.name();
     let mut lines = Vec::new();
@@ -170,7 +184,7 @@ fn instructions(
              --help` and docs/runbooks/manual-restore.md"
                 .into(),
         );
-        return Ok(lines.join("\n"));
+        return Ok((lines.join("\n"), None));
     }
     if has_quorum && !from.is_specific() {
         // The newest backup probably contains the mistake too.
@@ -191,7 +205,7 @@ fn instructions(
             lines.push(format!("   {command}"));
         }
         lines.push("   etcd-lifeboat cluster-restore BACKUP-NAME".into());
-        return Ok(lines.join("\n"));
+        return Ok((lines.join("\n"), None));
     }
     if requested.is_some_and(|options| options.together.is_some()) {
         bail!(
@@ -210,11 +224,13 @@ fn instructions(
     let server = read_server(&HostRoot(Path::new("/")), etcd.platform)?;
     lines.push(best.describe(backups, from));
     let mut use_disk = matches!(from, RestoreFrom::LocalDisk);
+    let mut on_disk = None;
     if !from.is_specific()
-        && let Some((text, is_newer)) = describe_disk(etcd, &best)
+        && let Some((text, revision)) = describe_disk(etcd, &best)
     {
         lines.push(text);
-        use_disk |= is_newer && matches!(from, RestoreFrom::Newest);
+        on_disk = revision;
+        use_disk |= on_disk > best.revision && matches!(from, RestoreFrom::Newest);
     }
     if let Some(server) = server.as_ref().filter(|_| !use_disk) {
         lines.push(describe_token(server, &best));
@@ -229,7 +245,7 @@ fn instructions(
                  /usr/local/bin/cluster-restore.sh, which calls pcs."
                     .into(),
             );
-            return Ok(lines.join("\n"));
+            return Ok((lines.join("\n"), None));
         }
         (None, Platform::OpenShift) => {
             let scripts = openshift_scripts();
@@ -283,7 +299,8 @@ fn instructions(
         lines.push("Steps from the platform's documentation:".into());
         lines.extend(format_numbered(&steps));
     }
-    Ok(lines.join("\n"))
+    let revision = if use_disk { on_disk } else { best.revision };
+    Ok((lines.join("\n"), revision))
 }
 
 fn best_backup_of_cluster(etcd: &LocatedEtcd, backups: &Path) -> Option<RepositoryEntry> {
@@ -303,13 +320,6 @@ fn matches_etcd_ca(etcd: &LocatedEtcd, backup: &Path) -> bool {
         (Some(archived), Ok(own)) => archived.trim_ascii() == own.trim_ascii(),
         _ => true,
     }
-}
-
-async fn has_quorum(own_member: &ConnectionConfig) -> bool {
-    let Ok(member) = MemberClient::connect(own_member).await else {
-        return false;
-    };
-    matches!(member.linearizable_revision().await, Ok(Some(_)))
 }
 
 struct BackupToRestore {
@@ -451,15 +461,15 @@ fn newest_valid_backup(resolver: &Resolver<'_>) -> Result<ResolvedRecoveryPoint>
     })
 }
 
-/// Describes the member's on-disk data, and returns whether it is newer than the backup.
-fn describe_disk(etcd: &LocatedEtcd, best: &BackupToRestore) -> Option<(String, bool)> {
+/// Describes the member's on-disk data, and returns its revision if that is known.
+fn describe_disk(etcd: &LocatedEtcd, best: &BackupToRestore) -> Option<(String, Option<i64>)> {
     let data_dir = etcd.data_dir.as_deref().map(Path::new)?;
     if is_locked(data_dir) {
         let text = format!(
             "Cannot compare the data in {} with the backup while etcd is running.",
             data_dir.display()
         );
-        return Some((text, false));
+        return Some((text, None));
     }
     let old = StoppedMemberState::read(data_dir, None).ok()?;
     let is_newer = best.revision.is_none_or(|revision| old.revision > revision);
@@ -472,7 +482,7 @@ fn describe_disk(etcd: &LocatedEtcd, best: &BackupToRestore) -> Option<(String, 
         "The etcd data on this node's disk is at revision {}{comparison}.",
         old.revision
     );
-    Some((text, is_newer))
+    Some((text, Some(old.revision)))
 }
 
 fn rancher_steps(

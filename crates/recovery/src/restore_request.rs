@@ -1,12 +1,14 @@
 //! Defines what the user asks `cluster-restore` to restore.
 
 use crate::console::{Console, ConsoleMessage};
+use crate::coordinator::protocol::SourceQuery;
 use crate::error::Result;
 use crate::journal::MultiMemberRestoreSettings;
 use repository::directory::DEFAULT_ROOT;
 use repository::timeline::PointInTime;
 use restore::{
-    BackupSource, INCARNATION_PROMPT, LatestBackup, ResolveError, ResolvedRecoveryPoint, Resolver,
+    BackupSource, INCARNATION_PROMPT, LATEST, LatestBackup, ResolveError, ResolvedRecoveryPoint,
+    Resolver,
 };
 use std::path::Path;
 use text::shell::ShellCommand;
@@ -28,6 +30,22 @@ pub struct ClusterRestoreOptions {
     pub allow_corrupt_alarm: bool,
     /// Dry run: only show the plan.
     pub dry_run: bool,
+}
+
+impl From<&SourceQuery> for RestoreFrom {
+    fn from(query: &SourceQuery) -> Self {
+        let source = match query.backup.as_deref() {
+            None | Some(LATEST) => BackupSource::Latest,
+            Some(path) if path.starts_with('/') => BackupSource::Path(path.into()),
+            Some(name) => BackupSource::Name(name.into()),
+        };
+        let point = query.time.map(PointInTime::Time);
+        match point.or(query.revision.map(PointInTime::Revision)) {
+            None if query.backup.is_none() => RestoreFrom::Newest,
+            None => RestoreFrom::Backup(source, query.newest.then_some(PointInTime::Newest)),
+            point => RestoreFrom::Backup(source, point),
+        }
+    }
 }
 
 impl RestoreFrom {

@@ -94,7 +94,7 @@ impl SourceCheckOptions {
     }
 
     /// Runs every check that a cluster restore applies to its source.
-    pub(super) fn verify(
+    pub fn verify(
         self,
         source: &RestoreSource,
         monitor: &dyn ProgressMonitor,

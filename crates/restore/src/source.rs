@@ -122,10 +122,18 @@ impl RestoreSource {
         name.filter(|name| parse_backup_time(name).is_some())
     }
 
-    /// Returns the cluster members that etcd would be able to decode.
+    /// Returns the cluster members that etcd would be able to decode. An etcd 3.5 database does not
+    /// always have their names, but the backup's metadata does.
     pub fn members(&self) -> Result<Vec<StoredMember>, RestoreError> {
         let membership = self.facts()?.membership;
-        Ok(membership.map_or_else(Vec::new, |membership| membership.members))
+        let mut members = membership.map_or_else(Vec::new, |membership| membership.members);
+        for member in members.iter_mut().filter(|member| member.name.is_empty()) {
+            let mut recorded = self.record.iter().flat_map(|record| &record.members);
+            if let Some(recorded) = recorded.find(|one| one.id == format!("{:x}", member.id)) {
+                member.name.clone_from(&recorded.name);
+            }
+        }
+        Ok(members)
     }
 
     /// Reads files from the backup's control-plane archive, if any. Paths have no leading slash.

@@ -1,6 +1,6 @@
 //! Generates the krew manifest for the kubectl plugin (sigs.k8s.io/krew: pkg/index/types.go).
 
-use crate::dist::{ReleaseBinary, sha256};
+use crate::dist::{self, ReleaseBinary, sha256};
 use crate::plugins::PluginBinary;
 use crate::release::programs::{file_name, plugin_name};
 use anyhow::{Context, Result};
@@ -45,6 +45,13 @@ spec:
     for (os, architecture, name, binary) in linux.chain(others) {
         let path = release.join(format!("{name}.tar.gz"));
         let archive = std::fs::read(&path).with_context(|| path.display().to_string())?;
+        let mut for_nodes = String::new();
+        for built in programs {
+            if (os, architecture) != ("linux", built.target.architecture) {
+                let file = dist::file_name(&built.target);
+                write!(for_nodes, "    - from: {name}/{file}\n      to: .\n")?;
+            }
+        }
         write!(
             text,
             "  - selector:
@@ -56,7 +63,7 @@ spec:
     files:
     - from: {name}/{binary}
       to: .
-    - from: {name}/LICENSE
+{for_nodes}    - from: {name}/LICENSE
       to: .
     bin: {binary}
 ",

@@ -118,7 +118,7 @@ fn make(
     }
     let licenses = write_libraries(programs, plugins, &source, dir)?;
     programs::make(programs, &licenses, dir)?;
-    programs::make_plugins(plugins, &licenses, dir)?;
+    programs::make_plugins(plugins, programs, &licenses, dir)?;
     packages::make(programs, &licenses, dir)?;
     // krew takes the name of the plugin from the name of the file.
     std::fs::write(

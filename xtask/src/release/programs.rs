@@ -1,7 +1,7 @@
 //! Packs each binary with its man pages, completions and systemd unit into a `.tar.gz`.
 
 use crate::archive::{Archive, gzip};
-use crate::dist::ReleaseBinary;
+use crate::dist::{self, ReleaseBinary};
 use crate::manual;
 use crate::plugins::{PluginBinary, PluginTarget};
 use anyhow::Result;
@@ -28,6 +28,8 @@ pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, to: &Path) -> Res
         let mut archive = Archive::new(Vec::new());
         let program = std::fs::read(&built.path)?;
         archive.file(&format!("{name}/etcd-lifeboat"), 0o755, &program)?;
+        let others = programs.iter().filter(|other| other.target != built.target);
+        add_node_binaries(&mut archive, &name, others)?;
         for (path, bytes) in &files {
             archive.file(&format!("{name}/{path}"), 0o644, bytes)?;
         }
@@ -37,15 +39,34 @@ pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, to: &Path) -> Res
     Ok(())
 }
 
+/// Adds the Linux binaries that `recover` copies to the nodes. It looks for them by these names.
+fn add_node_binaries<'p>(
+    archive: &mut Archive<Vec<u8>>,
+    dir: &str,
+    programs: impl IntoIterator<Item = &'p ReleaseBinary>,
+) -> Result<()> {
+    for built in programs {
+        let path = format!("{dir}/{}", dist::file_name(&built.target));
+        archive.file(&path, 0o755, &std::fs::read(&built.path)?)?;
+    }
+    Ok(())
+}
+
 /// Packs each plugin with the licenses. krew extracts `.tar.gz` files on Windows too
 /// (`internal/download/downloader.go`).
-pub(crate) fn make_plugins(plugins: &[PluginBinary], licenses: &str, to: &Path) -> Result<()> {
+pub(crate) fn make_plugins(
+    plugins: &[PluginBinary],
+    programs: &[ReleaseBinary],
+    licenses: &str,
+    to: &Path,
+) -> Result<()> {
     let license = std::fs::read(root().join("LICENSE"))?;
     for built in plugins {
         let name = plugin_name(built);
         let mut archive = Archive::new(Vec::new());
         let binary = format!("{name}/kubectl-lifeboat{}", built.target.suffix);
         archive.file(&binary, 0o755, &std::fs::read(&built.path)?)?;
+        add_node_binaries(&mut archive, &name, programs)?;
         archive.file(&format!("{name}/LICENSE"), 0o644, &license)?;
         archive.file(&format!("{name}/LICENSES.txt"), 0o644, licenses.as_bytes())?;
         std::fs::write(to.join(format!("{name}.tar.gz")), gzip(&archive.finish()?)?)?;

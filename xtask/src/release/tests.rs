@@ -143,14 +143,19 @@ fn krew_takes_the_plugin() {
     programs::make(&programs, "licences", dir.path()).unwrap();
     let url = "https://releases.example/etcd-lifeboat";
     let plugins = fake_plugins(dir.path());
-    programs::make_plugins(&plugins, "licenses", dir.path()).unwrap();
+    programs::make_plugins(&plugins, &programs, "licenses", dir.path()).unwrap();
     let manifest = krew::manifest(&programs, &plugins, dir.path(), url).unwrap();
     // The validator does not open the archives.
     let files: Vec<_> = manifest
         .lines()
         .filter_map(|line| line.strip_prefix("    - from: "))
         .collect();
-    assert_eq!(files.len(), 2 * (programs.len() + plugins.len()));
+    // Each has the plugin, the license, and every Linux binary that is not the plugin itself.
+    let archives = programs.len() + plugins.len();
+    assert_eq!(
+        files.len(),
+        archives * (2 + programs.len()) - programs.len()
+    );
     for file in files {
         let archive = format!("{}.tar.gz", file.split_once('/').unwrap().0);
         output(

@@ -372,7 +372,7 @@ fn only_the_os_crate_depends_on_the_operating_system_or_architecture() {
 
 #[test]
 fn pure_code_uses_no_files_network_or_clock() {
-    const PURE: [&str; 40] = [
+    const PURE: [&str; 42] = [
         "backup/src/quota/forecast.rs",
         "change-log/src",
         "cluster-api/src",
@@ -396,6 +396,8 @@ fn pure_code_uses_no_files_network_or_clock() {
         "platform/src",
         "policy/src",
         "recovery/src/backup_compatibility.rs",
+        "recovery/src/coordinator",
+        "recovery/src/decision",
         "recovery/src/diagnosis",
         "recovery/src/instructions",
         "recovery/src/journal",

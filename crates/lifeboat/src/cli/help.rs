@@ -36,7 +36,13 @@ pub(crate) const GROUPS: &[CommandGroup] = &[
     ),
     (
         "Recovery commands",
-        &["cluster-restore", "restore", "restore-keys", "runbook"],
+        &[
+            "recover",
+            "cluster-restore",
+            "restore",
+            "restore-keys",
+            "runbook",
+        ],
     ),
     ("History commands", &["get", "history", "diff", "ui"]),
     (
@@ -73,7 +79,7 @@ pub(crate) const PLUGIN_GROUPS: &[CommandGroup] = &[
             "backup", "list", "verify", "hold", "offsite", "export", "report",
         ],
     ),
-    ("Recovery commands", &["restore", "runbook"]),
+    ("Recovery commands", &["recover", "restore", "runbook"]),
     ("History commands", &["get", "history", "diff", "ui"]),
     (
         "Troubleshooting commands",

@@ -100,6 +100,15 @@ pub(crate) fn choose_or_default(
     }
 }
 
+/// Asks a question whose default answer is no. Without a terminal, that is the answer.
+pub(crate) fn ask_yes_or_no(question: &str) -> bool {
+    if !is_interactive() {
+        return false;
+    }
+    eprint!("{question} [y/N] ");
+    read_answer().is_ok_and(|answer| ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+}
+
 /// Returns the next line of input, which is empty only at the end of the input.
 fn read_answer() -> anyhow::Result<String> {
     let flushed = std::io::stderr().flush();

@@ -23,6 +23,7 @@ pub(crate) mod offsite;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod operator;
 pub(crate) mod prune;
+pub(crate) mod recover;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod report;
 #[cfg(feature = "kubernetes")]

@@ -9,6 +9,7 @@
 mod drill;
 mod new_machine;
 mod operator;
+mod recover;
 mod release;
 mod restore;
 mod sidecar;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use test_support::kubernetes::faults::ClusterFault;
 use test_support::real_nodes::kit::PAUSE;
 use test_support::real_nodes::{NodeFilesystem, RealNode};
@@ -24,7 +24,8 @@ const PATH: &str = "export PATH=$PATH:/usr/local/bin";
 /// Sets up an administrator's shell. Test nodes set `KUBECONFIG`, which real nodes do not.
 const SHELL: &str = "unset KUBECONFIG; export PATH=$PATH:/usr/local/bin";
 
-const RUNBOOKS: [&str; 5] = [
+const RUNBOOKS: [&str; 6] = [
+    include_str!("../../../../docs/runbooks/without-ssh.md"),
     include_str!("../../../../docs/runbooks/start-here.md"),
     include_str!("../../../../docs/runbooks/quorum-loss.md"),
     include_str!("../../../../docs/runbooks/replace-member.md"),
@@ -52,7 +53,7 @@ fn run(node: &RealNode, script: &str) -> Output {
 }
 
 /// Runs a runbook block, and answers its prompt with the name of the node's member.
-fn run_runbook_block(nodes: &KubeadmFixture, node: &str, word: &str) -> String {
+pub(crate) fn run_runbook_block(nodes: &KubeadmFixture, node: &str, word: &str) -> String {
     run_runbook_block_with_input(nodes, node, word, node)
 }
 
@@ -107,7 +108,7 @@ fn diagnosis(nodes: &KubeadmFixture, node: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", told(&output)))
 }
 
-fn situation(nodes: &KubeadmFixture, node: &str) -> String {
+pub(crate) fn situation(nodes: &KubeadmFixture, node: &str) -> String {
     diagnosis(nodes, node)["situation"]
         .as_str()
         .unwrap()
@@ -115,7 +116,7 @@ fn situation(nodes: &KubeadmFixture, node: &str) -> String {
 }
 
 /// Returns whether the ConfigMap exists. Retries, because a new API server may return other errors.
-fn config_map(nodes: &KubeadmFixture, name: &str) -> bool {
+pub(crate) fn config_map(nodes: &KubeadmFixture, name: &str) -> bool {
     wait_until(&format!("whether there is a config map {name}"), || {
         let output = nodes.kubectl(&["get", "configmap", name]);
         if output.status.success() {
@@ -126,7 +127,7 @@ fn config_map(nodes: &KubeadmFixture, name: &str) -> bool {
     })
 }
 
-fn create_config_map(nodes: &KubeadmFixture, name: &str) {
+pub(crate) fn create_config_map(nodes: &KubeadmFixture, name: &str) {
     wait_until(&format!("a new config map {name}"), || {
         let output = nodes.kubectl(&["create", "configmap", name]);
         (output.status.success() || told(&output).contains("(AlreadyExists)")).then_some(())
@@ -241,7 +242,7 @@ fn start_phantom(nodes: &KubeadmFixture) {
 }
 
 /// Leaves etcd frozen, because it would exit by itself when it next purges its old files.
-fn delete_data(nodes: &mut KubeadmFixture, node: &str) {
+pub(crate) fn delete_data(nodes: &mut KubeadmFixture, node: &str) {
     nodes.fault(ClusterFault::Freeze, &format!("etcd/{node}"));
     run(nodes.node(node), &format!("rm -rf {DATA_DIR}/member"));
 }
@@ -458,63 +459,6 @@ fn cluster_recovers_from_one_backup_and_its_nodes_rejoin() {
     assert_eq!(situation(&nodes, "node3"), "healthy");
     assert!(config_map(&nodes, "before-the-backup") && config_map(&nodes, "after-the-restore"));
     nodes.step("node3 has joined again");
-}
-
-#[test]
-#[ignore = "slow; prints the timings in docs/reference/benchmarks.md"]
-fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
-    let Some(mut nodes) = KubeadmFixture::start(3, NodeFilesystem::Ext4) else {
-        return;
-    };
-    let all = ["node1", "node2", "node3"];
-    nodes.install(&[]);
-    nodes.wait_until_well(3);
-    // A backup on the five-minute schedule would capture the next change or the empty etcd.
-    nodes.edit("@yearly", "");
-    create_config_map(&nodes, "after-the-backup");
-    for node in all {
-        delete_data(&mut nodes, node);
-    }
-    for node in all {
-        nodes.fault(ClusterFault::Restart, &format!("etcd/{node}"));
-    }
-
-    let start = Instant::now();
-    let step = |what: &str| {
-        println!(
-            "{:6.1} s after the first command: {what}",
-            start.elapsed().as_secs_f64()
-        )
-    };
-    for node in all {
-        run_runbook_block(&nodes, node, "program");
-    }
-    step("each node has the program");
-    let said = told(&run(nodes.node("node1"), &block("diagnose")));
-    assert!(said.contains("started with an empty database"), "{said}");
-    step("the case is known");
-    for node in all {
-        run_runbook_block(&nodes, node, "stand-down");
-    }
-    step("all nodes are stood down");
-    run_runbook_block(&nodes, "node1", "restore");
-    assert!(!config_map(&nodes, "after-the-backup"));
-    step("the API server answers");
-    run_runbook_block(&nodes, "node1", "continue");
-    step("the controllers of node1 start");
-    for node in ["node2", "node3"] {
-        run_runbook_block(&nodes, node, "join");
-        step(&format!("{node} has joined"));
-        run_runbook_block(&nodes, node, "continue-there");
-    }
-    nodes.cluster.wait_until_ready().unwrap();
-    step("all nodes are ready");
-    let peers = diagnosis(&nodes, "node1")["peers"].clone();
-    let peers = peers.as_array().unwrap();
-    assert!(
-        peers.len() == 2 && peers.iter().all(|peer| peer["state"] == "quorum"),
-        "{peers:?}"
-    );
 }
 
 #[test]

@@ -8,3 +8,4 @@ pub(crate) mod manual;
 pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod platform_node;
+pub(crate) mod workstation;

@@ -92,19 +92,17 @@ impl MemberDirs {
 
     /// Gives the new member the owner (etcd's user) and `SELinux` label of the data directory.
     pub(crate) fn apply_owner_and_label(&self) -> Result<(), ControlPlaneError> {
-        let owner = |path: &Path| os::fs::owner(&path.metadata()?);
         let data_dirs = (self.data_dir.clone(), self.new_data_dir());
-        let wal_dirs = self.wal_dir.clone().zip(self.new_wal_dir());
+        // The WAL directory may have been lost with the data.
+        let wal_dir = self.wal_dir.clone().filter(|wal_dir| exists(wal_dir));
+        let wal_dirs =
+            (self.new_wal_dir()).map(|new| (wal_dir.unwrap_or_else(|| self.data_dir.clone()), new));
         for (template, dir) in std::iter::once(data_dirs).chain(wal_dirs) {
             // A missing directory is created later, owned by root.
-            let Ok((user, group)) = owner(&template) else {
+            if !exists(&template) {
                 continue;
-            };
-            let current = owner(&dir).map_err(ControlPlaneError::io("read", &dir))?;
-            if (user, group) != current {
-                durable_file::set_owner_recursive(&dir, user, group)
-                    .map_err(ControlPlaneError::io("change the owner of", &dir))?;
             }
+            copy_owner(&template, &dir)?;
             durable_file::copy_selinux_label(&template, &dir)
                 .map_err(ControlPlaneError::io("change the SELinux label of", &dir))?;
         }
@@ -139,7 +137,11 @@ impl MemberDirs {
         }
         // Move the WAL last, or an old member could mistake the new WAL for its own.
         match (self.new_wal_dir(), &self.wal_dir) {
-            (Some(new), Some(wal_dir)) => self.move_wal(&new, wal_dir),
+            (Some(new), Some(wal_dir)) => {
+                self.move_wal(&new, wal_dir)?;
+                // If the directory was missing, root has just created it.
+                copy_owner(&new, wal_dir)
+            }
             _ => Ok(()),
         }
     }
@@ -226,6 +228,19 @@ impl MemberDirs {
         }
         Ok(())
     }
+}
+
+/// Gives `dir` and its contents the owner of `template`, unless `dir` already has it.
+fn copy_owner(template: &Path, dir: &Path) -> Result<(), ControlPlaneError> {
+    let owner = |path: &Path| os::fs::owner(&path.metadata()?);
+    let Ok((user, group)) = owner(template) else {
+        return Ok(());
+    };
+    if owner(dir).map_err(ControlPlaneError::io("read", dir))? != (user, group) {
+        durable_file::set_owner_recursive(dir, user, group)
+            .map_err(ControlPlaneError::io("change the owner of", dir))?;
+    }
+    Ok(())
 }
 
 fn wal_work_dir(wal_dir: &Path, work_dir_name: &str) -> PathBuf {

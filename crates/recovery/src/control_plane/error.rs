@@ -11,7 +11,9 @@ pub enum ControlPlaneError {
         path: PathBuf,
         problem: JournalError,
     },
-    #[error("another cluster-restore process is running on this node; wait for it to finish")]
+    #[error(
+        "another cluster-restore or recover process is running on this node; wait for it to finish"
+    )]
     Busy,
     #[error(
         "another cluster-restore process modified this node after this command started; run \

@@ -7,6 +7,7 @@ use disk::regular_file::read_small;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind::NotFound};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The directory for the journal and stopped manifests, relative to the root. It is on the
 /// manifests' filesystem so that they can be renamed, but outside the directory that the kubelet
@@ -19,7 +20,12 @@ const MAX_BYTES: u64 = 1 << 20;
 pub struct JournalFile {
     dir: PathBuf,
     /// Held while the node is being modified.
-    lock: Option<File>,
+    lock: Option<JournalLock>,
+}
+
+#[derive(Clone)]
+pub(crate) struct JournalLock {
+    _dir: Arc<File>,
 }
 
 impl JournalFile {
@@ -60,18 +66,30 @@ impl JournalFile {
         journals.collect()
     }
 
-    /// Creates the directory and locks out other processes. Fails if the journal differs from
-    /// `expected`, which the caller read earlier.
-    pub fn lock(&mut self, expected: Option<&Journal>) -> Result<(), ControlPlaneError> {
+    /// Creates the directory and locks out other processes until the result and its clones are
+    /// dropped.
+    pub(crate) fn try_lock(&self) -> Result<JournalLock, ControlPlaneError> {
         durable_file::create_dir_all(&self.dir)
             .map_err(ControlPlaneError::io("create", &self.dir))?;
         let dir = File::open(&self.dir).map_err(ControlPlaneError::io("open", &self.dir))?;
         match dir.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(ControlPlaneError::Busy),
-            Err(error) => return Err(ControlPlaneError::io("lock", &self.dir)(error.into())),
+            Ok(()) => Ok(JournalLock { _dir: dir.into() }),
+            Err(TryLockError::WouldBlock) => Err(ControlPlaneError::Busy),
+            Err(error) => Err(ControlPlaneError::io("lock", &self.dir)(error.into())),
         }
-        self.lock = Some(dir);
+    }
+
+    /// Uses a lock that this process already holds.
+    pub(crate) fn adopt(&mut self, lock: JournalLock) {
+        self.lock = Some(lock);
+    }
+
+    /// Locks out other processes. Fails if the journal differs from `expected`, which the caller
+    /// read earlier.
+    pub fn lock(&mut self, expected: Option<&Journal>) -> Result<(), ControlPlaneError> {
+        if self.lock.is_none() {
+            self.lock = Some(self.try_lock()?);
+        }
         if self.read()?.as_ref() == expected {
             Ok(())
         } else {

@@ -12,4 +12,4 @@ pub(crate) use component_manager::ComponentManager;
 pub(crate) use data_dir_swap::MemberDirs;
 pub use error::ControlPlaneError;
 pub use journal_file::JournalFile;
-pub(crate) use journal_file::STATE_DIR;
+pub(crate) use journal_file::{JournalLock, STATE_DIR};

@@ -6,8 +6,7 @@ use crate::instructions::cluster_restore::{fence_command, join_command, restore_
 
 const UNKNOWN_MEMBER: &str = "0";
 
-pub(super) fn advise(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
-    inputs.corrupt_alarms.first()?;
+pub(super) fn advise(inputs: &DiagnosisInputs) -> RecoveryAdvice {
     let advice = |text, next| RecoveryAdvice::new(DiagnosedSituation::Corrupt, text, next);
     let mut text = String::from(
         "etcd has quorum, but a CORRUPT alarm is active and all writes are rejected. Backups \
@@ -28,12 +27,12 @@ pub(super) fn advise(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
         if current.iter().any(|alarm| alarm.is_only_member) {
             text += " The cluster has only one voting member, so restore a backup taken \
              before the alarm was raised.";
-            return Some(advice(text, restore_commands(&[])));
+            return advice(text, restore_commands(&[]));
         }
         if let [other] = inputs.peers.as_slice() {
             text += " With only two members, there is no majority to show which one has the correct \
              data. Restore a backup taken before the alarm was raised.";
-            return Some(advice(text, restore_commands(&[&other.name])));
+            return advice(text, restore_commands(&[&other.name]));
         }
         text += &how_to_replace(inputs, &current);
         let hashes = inputs.etcdctl.clone().literal("endpoint hashkv");
@@ -47,7 +46,7 @@ pub(super) fn advise(inputs: &DiagnosisInputs) -> Option<RecoveryAdvice> {
     text += " etcd does not clear CORRUPT alarms automatically, so run `etcdctl alarm disarm` when \
      you are done.";
     next.push(inputs.etcdctl.clone().literal("alarm disarm").into());
-    Some(advice(text, next))
+    advice(text, next)
 }
 
 /// Explains which member to replace. etcd 3.6's `PeriodicCheck` flags the first member that differs

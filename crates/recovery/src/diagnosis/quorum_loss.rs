@@ -15,6 +15,20 @@ pub(super) fn peer_names_in_state(inputs: &DiagnosisInputs, state: PeerState) ->
     peers.map(|peer| peer.name.clone()).collect()
 }
 
+/// Returns a sentence and a space if any peer runs a cluster that has lost the data.
+pub(super) fn describe_reset_peers(inputs: &DiagnosisInputs) -> String {
+    let reset = peer_names_in_state(inputs, PeerState::Reset);
+    if reset.is_empty() {
+        return String::new();
+    }
+    format!(
+        "etcd on {} does not have the data in this node's backups, so it probably restarted with \
+         an empty database. Do not join it. Fence it immediately; otherwise, Kubernetes may treat \
+         running pods and other resources as orphaned and delete them. ",
+        reset.join(", ")
+    )
+}
+
 pub(super) fn describe_quorum_loss(inputs: &DiagnosisInputs, best: &RecoveryOption) -> String {
     if inputs.peers.is_empty() {
         let text = "etcd is unavailable on this node, which is the cluster's only known member. Try \
@@ -56,13 +70,13 @@ pub(super) fn describe_best_option(inputs: &DiagnosisInputs, best: &RecoveryOpti
         best.source
     );
     if !inputs.peers.is_empty() {
-        text += " The other nodes may have more recent data. To check, run `etcd-lifeboat \
-         cluster-restore` without arguments on each of them, then restore on the node with the \
-         highest revision.";
-        if let Some(term) = best.raft_term {
+        text += " The other nodes may have more recent data. To compare all nodes, run \
+         `etcd-lifeboat recover --dry-run HOST...`. Without SSH access, run `etcd-lifeboat \
+         cluster-restore` on each node, then restore on the node with the highest revision.";
+        if let (Some(term), Some(committed)) = (best.raft_term, best.committed) {
             text += &format!(
-                " If the nodes report different Raft terms, choose the node with the \
-                 highest term, regardless of revision. This node's term is {term}."
+                " This node's term is {term}. If another node reports a higher term, count this \
+                 node only up to revision {committed}."
             );
         }
     }
@@ -77,7 +91,7 @@ pub(super) fn fence_and_restore_commands(
     let fence = fence_command();
     for ProbedPeer { name, state, .. } in &inputs.peers {
         match state {
-            PeerState::Answers => next.push(format!("on {name}: {fence}")),
+            PeerState::Reset | PeerState::Answers => next.push(format!("on {name}: {fence}")),
             PeerState::Unreachable => next.push(format!("on {name}, if it still exists: {fence}")),
             PeerState::Quorum | PeerState::Stopped => {}
         }

@@ -1,10 +1,12 @@
 //! Tests the advice for each situation.
 
+use crate::decision::facts::RunningCluster;
 use crate::diagnosis::types::{
     BestLocalBackup, CorruptAlarm, DataDirState, DiagnosedSituation, DiagnosisInputs,
     LocalMemberState, PeerState, ProbedPeer, UnfinishedOperation,
 };
 use crate::diagnosis::{advise, needs_options};
+use crate::journal::plan::History;
 use crate::journal::rollback_action::RollbackAction;
 use crate::journal::{OperationStep, RecoveryOperation};
 use jiff::Timestamp;
@@ -18,8 +20,17 @@ fn facts() -> DiagnosisInputs {
         name: name.into(),
         urls: vec![format!("https://{name}:2380")],
         state: PeerState::Unreachable,
+        id: None,
+        cluster: RunningCluster {
+            revision: 100,
+            ..RunningCluster::default()
+        },
     };
     DiagnosisInputs {
+        name: "node1".into(),
+        data: None,
+        restores: Vec::new(),
+        cluster: RunningCluster::default(),
         unfinished: None,
         member: LocalMemberState::Silent {
             problem: "refused".into(),
@@ -30,6 +41,7 @@ fn facts() -> DiagnosisInputs {
             name: "2026-11-22_031500".into(),
             revision: 100,
             finished_at: Timestamp::UNIX_EPOCH,
+            history: History::default(),
         }),
         in_other_cluster: Vec::new(),
         serves_older_data: false,
@@ -95,14 +107,17 @@ fn classifies_clusters_with_quorum() {
         "{}",
         advice.text
     );
-    let advice = advise(&DiagnosisInputs {
+    let mut restored = DiagnosisInputs {
         member: LocalMemberState::Quorum {
             learner: false,
             revision: 99,
         },
         serves_older_data: true,
         ..facts()
-    });
+    };
+    restored.cluster.history.uid = Some("same".into());
+    restored.backup.as_mut().unwrap().history.uid = Some("same".into());
+    let advice = advise(&restored);
     assert_eq!(advice.situation, DiagnosedSituation::Healthy);
     assert!(
         advice.text.contains("restored to an earlier state"),
@@ -254,6 +269,7 @@ fn warns_of_disk_older_than_backup() {
             way_back: RollbackAction::RestartOldMember,
             is_undone: false,
             had_quorum: false,
+            is_planned: false,
         }),
         disk: DataDirState::Readable {
             revision,
@@ -283,6 +299,7 @@ fn unfinished_operation_takes_precedence() {
             way_back,
             is_undone: false,
             had_quorum: false,
+            is_planned: false,
         }),
         ..facts()
     };
@@ -391,6 +408,7 @@ fn every_interrupted_state_has_next_command() {
                             way_back,
                             is_undone,
                             had_quorum: false,
+                            is_planned: false,
                         }),
                         member: member.clone(),
                         backup: None,

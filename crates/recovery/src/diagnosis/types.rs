@@ -1,5 +1,9 @@
 //! Defines the inputs and the result of a diagnosis.
 
+use crate::decision::facts::{
+    BackupFacts, JournaledRestore, MemberData, MemberState, NodeFacts, PeerFacts, RunningCluster,
+};
+use crate::journal::plan::History;
 use crate::journal::rollback_action::RollbackAction;
 use crate::journal::{OperationStep, RecoveryOperation};
 use jiff::Timestamp;
@@ -9,6 +13,18 @@ use text::shell::ShellCommand;
 
 #[derive(Debug, Clone, Serialize)]
 pub struct DiagnosisInputs {
+    /// The name of this node's member.
+    #[serde(skip)]
+    pub name: String,
+    /// What this node's member reports, if it responds.
+    #[serde(skip)]
+    pub cluster: RunningCluster,
+    /// The history of the member's data. It is slow to read, so a survey leaves it out.
+    #[serde(skip)]
+    pub data: Option<MemberData>,
+    /// The restores on this node. A survey leaves them out too.
+    #[serde(skip)]
+    pub restores: Vec<JournaledRestore>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<UnfinishedOperation>,
     pub member: LocalMemberState,
@@ -35,6 +51,48 @@ pub struct DiagnosisInputs {
     /// `etcdctl` with the flags that connect to this node's member.
     #[serde(skip)]
     pub etcdctl: ShellCommand,
+}
+
+impl DiagnosisInputs {
+    /// Returns the facts for a decision about the whole cluster, as far as a diagnosis has them.
+    #[must_use]
+    pub fn to_facts(&self) -> NodeFacts {
+        let peers = self.peers.iter().map(|peer| PeerFacts {
+            name: peer.name.clone(),
+            urls: peer.urls.clone(),
+            answers: peer.state <= PeerState::Answers,
+            cluster: (peer.state < PeerState::Answers).then(|| peer.cluster.clone()),
+        });
+        NodeFacts {
+            name: self.name.clone(),
+            member: match &self.member {
+                LocalMemberState::Quorum { revision, .. } => MemberState::Quorum(RunningCluster {
+                    revision: *revision,
+                    ..self.cluster.clone()
+                }),
+                LocalMemberState::NoQuorum { .. } => MemberState::NoQuorum,
+                LocalMemberState::Unknown { problem } => MemberState::Unknown(problem.clone()),
+                LocalMemberState::Silent { .. } => MemberState::Down,
+            },
+            backup: self.backup.as_ref().map(BestLocalBackup::to_facts),
+            data: self.data.clone(),
+            restores: self.restores.clone(),
+            peers: peers.collect(),
+            has_corrupt_alarm: !self.corrupt_alarms.is_empty(),
+            etcd_error: self.etcd_error.clone(),
+            ..NodeFacts::default()
+        }
+    }
+
+    /// Returns whether this node's member has quorum, but without the data of the backup.
+    pub(crate) fn is_reset(&self) -> bool {
+        match (&self.member, &self.backup) {
+            (LocalMemberState::Quorum { revision, .. }, Some(backup)) => {
+                (backup.to_facts()).shows_reset(&self.cluster.history, Some(*revision))
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A `CORRUPT` alarm. While it is raised, etcd refuses all writes.
@@ -64,6 +122,9 @@ pub struct UnfinishedOperation {
     pub is_undone: bool,
     /// Whether the cluster had quorum when this node was fenced, which suggests unwanted data.
     pub had_quorum: bool,
+    /// Whether `recover` started the operation.
+    #[serde(skip)]
+    pub is_planned: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -118,6 +179,18 @@ pub struct ProbedPeer {
     /// The URLs at which the peer is probed.
     pub urls: Vec<String>,
     pub state: PeerState,
+    /// In hexadecimal, if known.
+    #[serde(skip)]
+    pub id: Option<String>,
+    /// What the peer reports, if it has quorum.
+    #[serde(skip)]
+    pub cluster: RunningCluster,
+}
+
+impl ProbedPeer {
+    pub(crate) fn is_called(&self, name_or_id: &str) -> bool {
+        self.name == name_or_id || self.id.as_deref() == Some(name_or_id)
+    }
 }
 
 /// Ordered from the most to the least conclusive result of a probe.
@@ -126,6 +199,8 @@ pub struct ProbedPeer {
 pub enum PeerState {
     /// The peer responds, and its cluster has quorum.
     Quorum,
+    /// The peer has quorum, but this node's backup shows that its cluster has lost the data.
+    Reset,
     /// Something responds at the peer's address.
     Answers,
     /// The host responds, but nothing is listening, so etcd is stopped.
@@ -139,6 +214,7 @@ impl PeerState {
     pub fn description(self) -> &'static str {
         match self {
             Self::Quorum => "responding, has quorum",
+            Self::Reset => "responding, but has lost its data",
             Self::Answers => "responding, no quorum",
             Self::Stopped => "etcd is stopped",
             Self::Unreachable => "unreachable (down or partitioned from this node)",
@@ -151,6 +227,17 @@ pub struct BestLocalBackup {
     pub name: String,
     pub revision: i64,
     pub finished_at: Timestamp,
+    #[serde(skip)]
+    pub history: History,
+}
+
+impl BestLocalBackup {
+    pub(crate) fn to_facts(&self) -> BackupFacts {
+        BackupFacts {
+            history: self.history.clone(),
+            revision: self.revision,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

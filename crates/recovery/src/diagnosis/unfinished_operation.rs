@@ -1,7 +1,8 @@
 //! Advises on a node with an unfinished recovery operation.
 
 use super::quorum_loss::{
-    NEWEST_FLAG, describe_best_option, fence_and_restore_commands, peer_names_in_state,
+    NEWEST_FLAG, describe_best_option, describe_reset_peers, fence_and_restore_commands,
+    peer_names_in_state,
 };
 use super::types::{
     DataDirState, DiagnosedSituation, DiagnosisInputs, LocalMemberState, PeerState, ProbedPeer,
@@ -17,6 +18,19 @@ pub(super) fn unfinished_advice(
     inputs: &DiagnosisInputs,
     unfinished: &UnfinishedOperation,
 ) -> RecoveryAdvice {
+    let mut advice = manual_advice(inputs, unfinished);
+    advice.text.insert_str(0, &describe_reset_peers(inputs));
+    if unfinished.is_planned {
+        advice.text.insert_str(
+            0,
+            "A `recover` command has not finished on this node. Run the same command again to \
+             finish it, or proceed manually as follows. ",
+        );
+    }
+    advice
+}
+
+fn manual_advice(inputs: &DiagnosisInputs, unfinished: &UnfinishedOperation) -> RecoveryAdvice {
     let operation = unfinished.operation.name();
     let undo = rollback_command(inputs, unfinished);
     let if_restored = match (unfinished.operation, unfinished.way_back) {

@@ -1,16 +1,21 @@
 //! Determines which cluster a node or a backup belongs to.
 
 use crate::backup_compatibility::{ClusterFingerprint, ClusterIdentityFile};
+use crate::data_history;
 use crate::diagnosis::LocalMemberState;
+use crate::journal::plan::History;
 use crate::local_node::LocalNode;
 use disk::regular_file::read_small;
 use etcd_client::MemberClient;
-use kubernetes_objects::{cluster_namespace_key, object_uid};
+use kubernetes_objects::{cluster_namespace_key, cluster_namespace_keys, object_uid};
 use platform::Platform;
 use platform::control_plane::{ComponentLauncher, ControlPlaneComponent, MANIFESTS_DIR, image_tag};
 use platform::microshift::{VERSION_FILE, version_tag};
-use policy::metadata::RecordedClusterMember;
+use policy::metadata::{BackupMetadata, RecordedClusterMember};
 use restore::{RestoreError, RestoreSource, StoppedMemberState, read_stored_value};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -46,6 +51,31 @@ fn version_file(node: &LocalNode) -> Option<&'static str> {
 fn namespace_key(node: &LocalNode) -> Option<String> {
     let server = node.control_plane.api_server.as_ref()?;
     Some(cluster_namespace_key(&server.etcd_prefix))
+}
+
+/// Returns the keys at which `kube-system` may be stored. A dedicated etcd node does not know the
+/// API server's prefix.
+pub(crate) fn namespace_keys(node: &LocalNode) -> Vec<String> {
+    namespace_key(node).map_or_else(|| cluster_namespace_keys().into(), |key| vec![key])
+}
+
+pub(crate) fn backup_history(
+    node: &LocalNode,
+    backup: &Path,
+    record: Option<&BackupMetadata>,
+) -> History {
+    // Without an API server, most databases have no namespace, and looking for one reads them whole.
+    data_history::of_backup(backup, record, namespace_key(node).as_slice())
+}
+
+/// Fingerprints each of etcd's CA certificates. The result is comparable only within one build.
+pub(crate) fn etcd_ca_fingerprints(node: &LocalNode) -> Vec<u64> {
+    let path = IdentityFilePaths::for_node(node).etcd_ca;
+    let pem = path.and_then(|path| read_small(Path::new(&path), MAX_FILE_BYTES).ok());
+    let pem = pem.unwrap_or_default();
+    let certificates = CertificateDer::pem_slice_iter(&pem).flatten();
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    certificates.map(|der| hasher.hash_one(&*der)).collect()
 }
 
 /// Reads the node's cluster identity, using the running member or else the stopped one.
@@ -93,7 +123,7 @@ pub(super) fn read_cluster_uid(node: &LocalNode, data: &Path) -> Option<String> 
     object_uid(&read_stored_value(data, &namespace_key(node)?)?)
 }
 
-pub(super) async fn local_cluster_uid(node: &LocalNode, is_stopped: bool) -> Option<String> {
+async fn local_cluster_uid(node: &LocalNode, is_stopped: bool) -> Option<String> {
     if is_stopped {
         return read_cluster_uid(node, &node.old_data_dirs().0);
     }

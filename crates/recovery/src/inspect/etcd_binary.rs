@@ -26,15 +26,16 @@ const BINARY_PATH_IN_IMAGE: &str = "usr/local/bin/etcd";
 
 /// Returns the binary, after copying it to `destination` if it is not installed on the node.
 pub fn locate_or_extract(node: &LocalNode, destination: &Path) -> Result<PathBuf> {
+    // This comes first because the service's user can write to the data directory.
+    let installed = systemd_unit_binary(node);
+    if let Ok(Some(installed)) = installed {
+        return Ok(installed);
+    }
     let saved = node.journal.as_ref();
     let saved = saved.map(|journal| node.dirs(&journal.work_dir_name()).saved_etcd_binary());
     let mut copies = [destination.to_path_buf()].into_iter().chain(saved);
     if let Some(found) = copies.find(|copy| copy.exists()) {
         return Ok(found);
-    }
-    let installed = systemd_unit_binary(node);
-    if let Ok(Some(installed)) = installed {
-        return Ok(installed);
     }
     match running_binary(node)? {
         Some(program) => copy(&program, destination)?,
@@ -70,8 +71,8 @@ pub(crate) fn save_if_running(node: &LocalNode, dirs: &MemberDirs, console: &dyn
         && let Ok(Some(program)) = running_binary(node)
         && let Err(error) = copy(&program, &destination)
     {
-        console.report(&format!(
-            "warning: cannot save a copy of the etcd binary: {error}. Restoring from this \
+        console.warn(&format!(
+            "cannot save a copy of the etcd binary: {error}. Restoring from this \
              node's etcd data directory may not be possible, but you can still restore a backup"
         ));
     }

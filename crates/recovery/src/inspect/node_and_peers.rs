@@ -1,6 +1,8 @@
 //! Gathers the state of the node, its peers and its backups without changing anything.
 
 use crate::console::Console;
+use crate::data_history::{self, name_or_id};
+use crate::decision::facts::RunningCluster;
 use crate::diagnosis::{
     BestLocalBackup, DataDirState, DiagnosisInputs, LocalMemberState, ProbedPeer,
     UnfinishedOperation,
@@ -9,14 +11,14 @@ use crate::error::Result;
 use crate::inspect::cluster_identity;
 use crate::local_node::LocalNode;
 use crate::peer_probe::{
-    PeerAddresses, PeerEndpoint, PeerUrlsByName, client_endpoints, discover_client_urls,
-    peer_urls_by_name, peers_from_urls, probe_peer,
+    ExpectedData, PeerAddresses, PeerEndpoint, PeerUrlsByName, client_endpoints,
+    discover_client_urls, peer_urls_by_name, peers_from_urls, probe_peer,
 };
 use crate::restore_request::RestoreFrom;
 use etcd_client::{MemberClient, MemberError};
 use etcd_file::membership::StoredMember;
 use restore::new_cluster::initial_cluster::InitialCluster;
-use restore::{ResolvedRecoveryPoint, Resolver};
+use restore::{LatestBackup, ResolvedRecoveryPoint, Resolver};
 use restore::{RestoreError, StoppedMemberState, find_latest_backup, is_locked};
 use tokio::task::JoinSet;
 
@@ -52,7 +54,13 @@ pub(crate) async fn survey(node: &LocalNode) -> NodeSurvey {
 
 /// Surveys the node, and also probes `members`, which come from a backup.
 pub(crate) async fn survey_with(node: &LocalNode, members: &[StoredMember]) -> NodeSurvey {
-    let (member, live_peers, live_cluster_id) = probe_own_member(node).await;
+    // A backup that is read later could be ahead of a healthy member's revision.
+    let backup = best_backup(node);
+    let expected = ExpectedData {
+        namespace_keys: cluster_identity::namespace_keys(node),
+        backup: backup.as_ref().map(|(best, _)| best.to_facts()),
+    };
+    let (member, cluster, live_cluster_id) = probe_own_member(node, &expected).await;
     let (disk, old) = inspect_data_dir(node);
     // A corrupt WAL or a starting etcd must not hide the other members.
     let salvaged = match (&old, &member) {
@@ -60,24 +68,30 @@ pub(crate) async fn survey_with(node: &LocalNode, members: &[StoredMember]) -> N
         _ => None,
     };
     let on_disk = old.as_ref().or(salvaged.as_ref());
-    let backup = best_backup(node);
+    let live_peers = cluster.members.iter().map(|peer| PeerAddresses {
+        name: peer.name.clone(),
+        id: Some(peer.id),
+        peer_urls: peer.peer_urls.clone(),
+        client_urls: peer.client_urls.clone(),
+    });
     // A member that was reset knows no peers, but the backup does.
     let known = [
-        live_peers,
+        Some(live_peers.collect()),
         on_disk.and_then(peers_from_stopped_member),
         backup.as_ref().map(|(_, peers)| peers_from_urls(peers)),
         Some(peers_from_database(members)),
         Some(peers_from_manifest(node)),
     ];
     let others = distinct_peers(node, known.into_iter().flatten().flatten());
-    let (peers, endpoints) = probe_peers(node, others).await;
-    let backup = backup.map(|(facts, _)| facts);
+    let (peers, endpoints) = probe_peers(node, others, &expected).await;
+    let backup = backup.map(|(best, _)| best);
     let unfinished = node.journal.as_ref().map(|journal| UnfinishedOperation {
         operation: journal.operation,
         next: journal.next,
         way_back: node.rollback_action(journal),
         is_undone: journal.is_undone,
         had_quorum: journal.had_quorum,
+        is_planned: journal.plan.is_some(),
     });
     let own_cluster_id = live_cluster_id.or(on_disk.and_then(|old| old.cluster_id));
     let is_in_other = |endpoint: &&PeerEndpoint| {
@@ -89,7 +103,11 @@ pub(crate) async fn survey_with(node: &LocalNode, members: &[StoredMember]) -> N
         facts: DiagnosisInputs {
             unfinished,
             in_other_cluster: in_other_cluster.map(|peer| peer.name.clone()).collect(),
-            serves_older_data: serves_older_data(node, &member, backup.as_ref()).await,
+            serves_older_data: serves_older_data(&member, &cluster, backup.as_ref()),
+            name: node.name().into(),
+            data: None,
+            restores: Vec::new(),
+            cluster,
             options: Vec::new(),
             corrupt_alarms: Vec::new(),
             etcd_error: None,
@@ -122,12 +140,13 @@ pub async fn peers_with_quorum(node: &LocalNode, members: &[StoredMember]) -> Ve
             .find(|other| other.peer_urls == peer.peer_urls);
         peer.client_urls = stored.map_or_else(Vec::new, |stored| stored.client_urls.clone());
     }
-    let (_, endpoints) = probe_peers(node, distinct_peers(node, configured.into_iter())).await;
+    let peers = distinct_peers(node, configured.into_iter());
+    let (_, endpoints) = probe_peers(node, peers, &ExpectedData::default()).await;
     let with_quorum = endpoints.into_iter().filter(|other| other.has_quorum);
     with_quorum.map(|other| other.name).collect()
 }
 
-fn salvage(node: &LocalNode) -> Option<StoppedMemberState> {
+pub(crate) fn salvage(node: &LocalNode) -> Option<StoppedMemberState> {
     let (data_dir, wal_dir) = node.old_data_dirs();
     let (old, _) = StoppedMemberState::salvage(&data_dir, wal_dir.as_deref()).ok()?;
     Some(old)
@@ -135,20 +154,16 @@ fn salvage(node: &LocalNode) -> Option<StoppedMemberState> {
 
 /// Returns whether the member is behind a backup of the same cluster, which indicates a restore
 /// rather than a reset.
-async fn serves_older_data(
-    node: &LocalNode,
+fn serves_older_data(
     member: &LocalMemberState,
+    cluster: &RunningCluster,
     backup: Option<&BestLocalBackup>,
 ) -> bool {
     let (LocalMemberState::Quorum { revision, .. }, Some(backup)) = (member, backup) else {
         return false;
     };
-    if *revision >= backup.revision {
-        return false;
-    }
-    let own = cluster_identity::local_cluster_uid(node, false).await;
-    own.is_some()
-        && own == cluster_identity::read_cluster_uid(node, &node.backup_path.join(&backup.name))
+    let uid = &cluster.history.uid;
+    *revision < backup.revision && uid.is_some() && *uid == backup.history.uid
 }
 
 /// Deduplicates `known` and removes this node's own member.
@@ -162,9 +177,17 @@ fn distinct_peers(
         let is_same = |name: &str, urls: &[String]| {
             peer.name == name || peer.peer_urls.iter().any(|url| urls.contains(url))
         };
-        let is_duplicate = |other: &PeerAddresses| is_same(&other.name, &other.peer_urls);
-        if !is_same(node.name(), &own_urls) && !others.iter().any(is_duplicate) {
-            others.push(peer);
+        if is_same(node.name(), &own_urls) {
+            continue;
+        }
+        let mut known = others.iter_mut();
+        match known.find(|other| is_same(&other.name, &other.peer_urls)) {
+            // An etcd 3.5 database does not always have the names.
+            Some(other) if other.id.is_some_and(|id| other.name == format!("{id:x}")) => {
+                other.name = peer.name;
+            }
+            Some(_) => {}
+            None => others.push(peer),
         }
     }
     others
@@ -172,22 +195,23 @@ fn distinct_peers(
 
 async fn probe_own_member(
     node: &LocalNode,
-) -> (LocalMemberState, Option<Vec<PeerAddresses>>, Option<u64>) {
+    expected: &ExpectedData,
+) -> (LocalMemberState, RunningCluster, Option<u64>) {
     let silent = |error: MemberError| LocalMemberState::Silent {
         problem: error.to_string(),
     };
     let member = match MemberClient::connect(&node.local_connection()).await {
         Ok(member) => member,
-        Err(error) => return (silent(error), None, None),
+        Err(error) if error.is_wrong_password() => {
+            let problem = error.to_string();
+            return (
+                LocalMemberState::Unknown { problem },
+                RunningCluster::default(),
+                None,
+            );
+        }
+        Err(error) => return (silent(error), RunningCluster::default(), None),
     };
-    let peers = member.members().await.ok().map(|list| {
-        let peers = list.into_iter().map(|peer| PeerAddresses {
-            name: name_or_id(peer.name, peer.id),
-            peer_urls: peer.peer_urls,
-            client_urls: peer.client_urls,
-        });
-        peers.collect()
-    });
     let status = member.status().await;
     let cluster_id = status.as_ref().ok().map(|status| status.cluster_id);
     let state = match (status, member.linearizable_revision().await) {
@@ -196,6 +220,11 @@ async fn probe_own_member(
             revision,
         },
         (Ok(status), Ok(None)) => LocalMemberState::NoQuorum {
+            revision: status.revision,
+        },
+        // A learner serves no linearizable reads (etcd-io/etcd: `isRPCSupportedForLearner` in
+        // `server/etcdserver/api/v3rpc/util.go`).
+        (Ok(status), Err(_)) if status.learner => LocalMemberState::NoQuorum {
             revision: status.revision,
         },
         // For example, the member requires authentication.
@@ -208,16 +237,15 @@ async fn probe_own_member(
         },
         (Err(error), _) => silent(error),
     };
-    (state, peers, cluster_id)
-}
-
-/// Falls back to the ID, because a member that has never started has no name.
-pub(crate) fn name_or_id(name: String, id: u64) -> String {
-    if name.is_empty() {
-        format!("{id:x}")
-    } else {
-        name
-    }
+    let (revision, keys) = match state {
+        LocalMemberState::Quorum { revision, .. } | LocalMemberState::NoQuorum { revision } => {
+            (revision, expected.namespace_keys.as_slice())
+        }
+        LocalMemberState::Unknown { .. } | LocalMemberState::Silent { .. } => (0, [].as_slice()),
+    };
+    let found = (cluster_id.unwrap_or_default(), revision);
+    let cluster = data_history::of_running(&member, found, keys).await;
+    (state, cluster, cluster_id)
 }
 
 fn inspect_data_dir(node: &LocalNode) -> (DataDirState, Option<StoppedMemberState>) {
@@ -270,27 +298,43 @@ fn peers_from_manifest(node: &LocalNode) -> Vec<PeerAddresses> {
 fn peers_from_database(members: &[StoredMember]) -> Vec<PeerAddresses> {
     let members = members.iter().map(|member| PeerAddresses {
         name: name_or_id(member.name.clone(), member.id),
+        id: Some(member.id),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
     });
     members.collect()
 }
 
-/// Returns this cluster's best verified backup, and the members that it lists.
-pub(crate) fn best_backup(node: &LocalNode) -> Option<(BestLocalBackup, PeerUrlsByName)> {
+pub(crate) fn latest_backup(node: &LocalNode) -> Option<LatestBackup> {
     let latest = find_latest_backup(
         &node.backup_path,
         |backup| cluster_identity::may_belong_to_cluster(node, backup),
         |backup| cluster_identity::read_cluster_uid(node, backup),
     );
-    let entry = latest.ok()??.entry;
+    latest.ok()?
+}
+
+/// Returns this cluster's best verified backup, and the members that it lists.
+pub(crate) fn best_backup(node: &LocalNode) -> Option<(BestLocalBackup, PeerUrlsByName)> {
+    let entry = latest_backup(node)?.entry;
+    let path = node.backup_path.join(&entry.name);
     let record = entry.metadata()?;
     let facts = BestLocalBackup {
         name: entry.name.clone(),
         revision: record.snapshot.revision,
         finished_at: record.finished_at,
+        history: cluster_identity::backup_history(node, &path, Some(record)),
     };
     Some((facts, peer_urls_by_name(record)))
+}
+
+/// Calls `resolve` with a resolver for the backups of this node's cluster.
+pub(crate) fn with_resolver<T>(node: &LocalNode, resolve: impl FnOnce(Resolver<'_>) -> T) -> T {
+    resolve(Resolver {
+        is_same_cluster: &|backup| cluster_identity::may_belong_to_cluster(node, backup),
+        cluster_uid: &|backup| cluster_identity::read_cluster_uid(node, backup),
+        ..Resolver::new(&node.backup_path)
+    })
 }
 
 /// Resolves the requested backup among those of this node's cluster.
@@ -299,18 +343,14 @@ pub(crate) fn resolve_backup(
     from: &RestoreFrom,
     console: &dyn Console,
 ) -> Result<ResolvedRecoveryPoint> {
-    let resolver = Resolver {
-        is_same_cluster: &|backup| cluster_identity::may_belong_to_cluster(node, backup),
-        cluster_uid: &|backup| cluster_identity::read_cluster_uid(node, backup),
-        ..Resolver::new(&node.backup_path)
-    };
-    from.resolve_on(console, resolver)
+    with_resolver(node, |resolver| from.resolve_on(console, resolver))
 }
 
 /// Probes all peers concurrently, because each may take until its timeout.
 async fn probe_peers(
     node: &LocalNode,
     mut peers: Vec<PeerAddresses>,
+    expected: &ExpectedData,
 ) -> (Vec<ProbedPeer>, Vec<PeerEndpoint>) {
     discover_client_urls(&mut peers).await;
     let mut probes = JoinSet::new();
@@ -319,7 +359,8 @@ async fn probe_peers(
             .iter()
             .map(|endpoint| node.connection_to(endpoint))
             .collect();
-        probes.spawn(async move { (index, probe_peer(peer, connections).await) });
+        let probe = probe_peer(peer, connections, expected.clone());
+        probes.spawn(async move { (index, probe.await) });
     }
     let mut probed: Vec<_> = probes.join_all().await;
     probed.sort_by_key(|(index, _)| *index);

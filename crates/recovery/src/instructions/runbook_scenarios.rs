@@ -96,7 +96,17 @@ fn cluster_restore_scenarios(platform: Platform, names: &NodeNames<'_>) -> Vec<R
          \u{201c}{QUORUM_LOST}\u{201d}."
     );
     let (lost, healthy) = names.failed_and_healthy();
-    let mut scenarios = Vec::new();
+    let recover = ShellCommand::new("kubectl lifeboat recover").arg(first);
+    let mut scenarios = vec![RunbookScenario {
+        title: "etcd has failed or must be rolled back, and you have SSH access to the nodes",
+        steps: vec![ManualStep {
+            text: "On your workstation, pass every control-plane node as you would to ssh. The \
+                   command shows a plan and asks before it changes anything. To roll back, add \
+                   --at TIME. Without SSH access, follow one of the next scenarios instead:"
+                .into(),
+            commands: vec![recover.args(&names.others).into()],
+        }],
+    }];
     if !is_single {
         scenarios.push(RunbookScenario {
             title: "etcd has failed on one node (the others are healthy)",

@@ -8,10 +8,12 @@
 //! many GiB, so several members can also be restored together from the same backup.
 
 pub mod new_machine;
+pub mod plan;
 pub mod rollback_action;
 
 use jiff::Timestamp;
 use new_machine::NewMachineRecord;
+use plan::{RecoveryPlan, RollForwardTarget};
 use platform::control_plane::{ComponentLauncher, ControlPlaneComponent, InstalledComponent};
 use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
 use serde::{Deserialize, Serialize};
@@ -220,29 +222,9 @@ pub struct Journal {
     /// Set from the start of a restore onto a new machine until some restore finishes there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_machine: Option<NewMachineRecord>,
-}
-
-/// A point in time after the backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RollForwardTarget {
-    /// The cluster's incarnation number in the change log.
-    #[serde(rename = "life")]
-    pub incarnation: u64,
-    /// The last revision that is restored.
-    pub revision: i64,
-    /// Whether the change log is in the backup's own directory, because it was downloaded with it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_downloaded: bool,
-}
-
-impl RollForwardTarget {
-    pub(crate) fn from_resolved(resolved: &restore::ResolvedRecoveryPoint) -> Option<Self> {
-        resolved.point.as_ref().map(|point| RollForwardTarget {
-            incarnation: point.incarnation,
-            revision: point.revision,
-            is_downloaded: point.repository == resolved.backup,
-        })
-    }
+    /// Set if `recover` runs the operation. A later operation does not inherit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Box<RecoveryPlan>>,
 }
 
 /// Settings for restoring several members together. They must be identical on every node.
@@ -329,6 +311,7 @@ impl Journal {
             waiting: fence.and_then(|fence| fence.waiting.clone()),
             endpoint: None,
             new_machine: fence.and_then(|fence| fence.new_machine.clone()),
+            plan: None,
         }
     }
 
@@ -405,6 +388,16 @@ impl Journal {
         self.new_machine
             .as_ref()
             .filter(|_| self.operation.is_restore())
+    }
+
+    /// Returns whether the operation's new member has served clients, and so may hold data that is
+    /// in no backup.
+    pub(crate) fn has_served(&self) -> bool {
+        let served = matches!(
+            self.next,
+            OperationStep::StartApiServer | OperationStep::Continue
+        );
+        served && !self.is_undone
     }
 
     /// Returns whether the machine was blank before this operation.

@@ -1,7 +1,7 @@
 //! Tells the user what to do next after an operation on this node.
 
+use crate::instructions::cluster_restore;
 use crate::instructions::new_machine::{RestoredControlPlane, next_steps};
-use crate::instructions::{cluster_restore, kubeadm};
 use crate::journal::{Journal, RecoveryOperation};
 use crate::local_node::LocalNode;
 use crate::new_machine::install::OTHER_MANIFESTS_DIR;
@@ -85,13 +85,9 @@ pub(super) fn other_nodes_text(node: &LocalNode, journal: &Journal) -> String {
         journal.without.join(", ")
     );
     text += &lines(&cluster_restore::rejoin_commands());
-    if let (Platform::Kubeadm, Some(lost)) = (node.located.platform, journal.without.first()) {
-        text +=
-            "If you are replacing a lost node with a new machine, follow these steps instead:\n";
-        for line in format_numbered(&kubeadm::replace_node(lost, node.name())) {
-            text += &format!("  {line}\n");
-        }
-        text += "If a node is permanently gone, delete it: kubectl delete node NAME\n";
+    if node.located.platform == Platform::Kubeadm {
+        text += "If a node is permanently gone, see \
+                 docs/runbooks/replace-member.md#replace-a-destroyed-machine\n";
     }
     text
 }

@@ -2,9 +2,15 @@
 
 use super::step_runner::OperationRunner;
 use crate::console::{Console, ConsoleMessage};
+use crate::data_history;
+use crate::decision::facts::RunningCluster;
+use crate::decision::may_join;
 use crate::diagnosis::LocalMemberState;
 use crate::error::{Result, bail, problem};
+use crate::inspect::cluster_identity::namespace_keys;
 use crate::inspect::node_and_peers::{NodeSurvey, survey};
+use crate::inspect::node_facts::survey_fully;
+use crate::journal::plan::History;
 use crate::journal::{Journal, OperationStep, RecoveryOperation};
 use crate::local_node::LocalNode;
 use crate::new_machine::old_cluster_probe::check_is_gone;
@@ -22,15 +28,35 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
+/// Which cluster a node may join.
+pub enum JoinPolicy {
+    /// Any that has not lost the node's data.
+    WithData,
+    Any,
+    /// The one that `recover` selected. It lets the next node join while this one's API server
+    /// starts, and then resumes the operation.
+    Only(History),
+}
+
 /// Joins this node, as an empty member, to a cluster that has quorum.
 pub async fn join(
     mut node: LocalNode,
     endpoint: Option<String>,
+    policy: &JoinPolicy,
     console: &dyn Console,
 ) -> Result<()> {
     check_node(&node)?;
     let mut journal = new_journal(&node, RecoveryOperation::Join)?;
-    let survey = survey(&node).await;
+    let survey = match policy {
+        JoinPolicy::WithData => survey_fully(&node).await,
+        JoinPolicy::Any | JoinPolicy::Only(_) => survey(&node).await,
+    };
+    if survey.facts.is_reset() {
+        bail!(
+            "etcd on this node is running without the data in the node's backups; no changes \
+             were made. Fence it first with `etcd-lifeboat cluster-restore --stand-down`"
+        );
+    }
     if let LocalMemberState::Quorum { learner: false, .. } = survey.facts.member {
         bail!(
             "the etcd member on this node is healthy and has quorum, so it does not need to \
@@ -41,14 +67,11 @@ pub async fn join(
         Some(endpoint) => endpoint,
         None => unambiguous_endpoint(&survey)?,
     };
+    check_history(&node, &survey, &endpoint, policy).await?;
     let has_old_member = check_can_join(&node, &endpoint, &mut journal).await?;
-    for warning in check_certificates(&node, Timestamp::now())? {
-        console.report(&format!("warning: {warning}"));
+    for warning in check_join_settings(&node)? {
+        console.warn(&warning);
     }
-    // Check now that etcd's configuration can be rewritten, while it is still safe to fail.
-    let sample = format!("{}=https://127.0.0.1:2380", node.name());
-    node.configure_join(&sample, true)
-        .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
     let removed = if has_old_member {
         " The existing etcd member on this node will be removed from the cluster. This cannot \
          be undone."
@@ -67,13 +90,64 @@ pub async fn join(
     node.lock()?;
     journal.endpoint = Some(endpoint);
     node.journal_file.write(&journal)?;
-    run_operation(&node, journal, console).await
+    match policy {
+        JoinPolicy::Only(_) => {
+            OperationRunner::new(&node, journal, console)
+                .run_etcd_steps()
+                .await
+        }
+        JoinPolicy::WithData | JoinPolicy::Any => run_operation(&node, journal, console).await,
+    }
+}
+
+/// Checks the certificates, and that etcd's configuration can be rewritten, while it is still safe
+/// to fail. Returns warnings.
+pub(crate) fn check_join_settings(node: &LocalNode) -> Result<Vec<String>> {
+    let warnings = check_certificates(node, Timestamp::now())?;
+    let sample = format!("{}=https://127.0.0.1:2380", node.name());
+    node.configure_join(&sample, true)
+        .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
+    Ok(warnings)
+}
+
+/// Returns the cluster behind `endpoint`, which must have quorum.
+pub(crate) async fn cluster_at(node: &LocalNode, endpoint: &str) -> Result<RunningCluster> {
+    let member = MemberClient::connect(&node.connection_to(endpoint)).await?;
+    let Some(revision) = member.linearizable_revision().await? else {
+        bail!("cannot join: the member at {endpoint} has no quorum; no changes were made");
+    };
+    let found = (member.status().await?.cluster_id, revision);
+    Ok(data_history::of_running(&member, found, &namespace_keys(node)).await)
+}
+
+/// A first member that was wiped has quorum and its former cluster ID, but none of the data.
+async fn check_history(
+    node: &LocalNode,
+    survey: &NodeSurvey,
+    endpoint: &str,
+    policy: &JoinPolicy,
+) -> Result<()> {
+    let cluster = cluster_at(node, endpoint).await?;
+    let facts = survey.facts.to_facts();
+    match policy {
+        JoinPolicy::Only(expected) if !cluster.history.matches(expected) => {
+            bail!("cannot join: another cluster now responds at {endpoint}; no changes were made")
+        }
+        JoinPolicy::WithData if !may_join(&facts, &cluster) => bail!(
+            "cannot join: this node has data that is missing from the cluster at {endpoint}; no \
+             changes were made. That cluster probably restarted with an empty database, or was \
+             replaced by a restore. Run `etcd-lifeboat cluster-restore` to see how to recover the \
+             data. If you replaced that data on purpose, add --force"
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// Returns an endpoint of the only cluster with quorum. After a restore, the previous cluster may
 /// have quorum too.
 fn unambiguous_endpoint(survey: &NodeSurvey) -> Result<String> {
-    let mut endpoints = survey.with_quorum();
+    let has_data = survey.with_quorum().any(|endpoint| !endpoint.is_reset);
+    let mut endpoints = survey.with_quorum().filter(|one| one.is_reset != has_data);
     let Some(first) = endpoints.next() else {
         bail!(
             "cannot join: no reachable member has quorum. Restore one node first, or set \
@@ -257,7 +331,7 @@ pub async fn resume(
     run_operation(&node, journal, console).await
 }
 
-pub(super) async fn run_operation(
+pub(crate) async fn run_operation(
     node: &LocalNode,
     journal: Journal,
     console: &dyn Console,
@@ -270,13 +344,15 @@ pub(super) async fn run_operation(
         let data = journal.backup.as_ref().map_or(old, PathBuf::from);
         // A volume that is shown as attached to a lost node cannot be attached to another one.
         let mut attachments = read_volume_attachments(&data);
+        // The other members of a plan are about to rejoin.
+        let lost = (journal.plan.as_ref()).map_or(&journal.without, |plan| &plan.without);
         attachments.retain(|attachment| {
             let replaced = journal
                 .restored_machine()
                 .and_then(|machine| machine.kubernetes.as_ref());
             replaced.is_some_and(|old| old.nodes.contains_key(&attachment.node))
                 || !attachment.node_is_known
-                || journal.without.contains(&attachment.node)
+                || lost.contains(&attachment.node)
         });
         if !attachments.is_empty() {
             console.show(ConsoleMessage::Attachments(&attachments));
@@ -296,6 +372,11 @@ pub(super) async fn run_operation(
         }
         (RecoveryOperation::Join, OperationStep::Continue) if !journal.was_stood_down => {
             finish(&mut runner)
+        }
+        // The journal keeps the plan open until the other nodes have joined.
+        _ if journal.plan.is_some() => {
+            console.print("etcd is running. To finish, run the `recover` command again.\n");
+            Ok(())
         }
         (_, OperationStep::Continue) if !needs_user_inspection(&journal) => finish(&mut runner),
         _ => {
@@ -364,7 +445,9 @@ fn needs_user_inspection(journal: &Journal) -> bool {
 fn finish(runner: &mut OperationRunner<'_>) -> Result<()> {
     runner.start_controllers()?;
     let archived = runner.node.journal_file.finish(&runner.journal)?;
-    log_operation(runner.node, &runner.journal, false, runner.console);
+    if (runner.journal.plan.as_ref()).is_none_or(|plan| !plan.is_released) {
+        log_operation(runner.node, &runner.journal, false, runner.console);
+    }
     let aside = runner.dirs();
     let mut text = if runner.journal.began_on_blank_machine() {
         if needs_user_inspection(&runner.journal) {
@@ -427,6 +510,6 @@ pub(super) fn log_operation(
         data_dir: None,
     });
     if let Some(problem) = record_event(&node.backup_path, event) {
-        console.report(&format!("warning: {problem}"));
+        console.warn(&problem);
     }
 }

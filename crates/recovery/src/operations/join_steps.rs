@@ -1,8 +1,8 @@
 //! Implements the steps that add an empty member to a cluster that has quorum.
 
 use super::step_runner::{OperationRunner, POLL_INTERVAL};
+use crate::data_history::name_or_id;
 use crate::error::{RecoveryError, Result, bail, problem};
-use crate::inspect::node_and_peers::name_or_id;
 use etcd_client::MemberClient;
 use std::time::{Duration, Instant};
 

@@ -58,6 +58,11 @@ pub(super) fn plan_new_member(
     // Ignore an old member that is unreadable or in use. Its revision is checked once it has
     // stopped.
     let is_readable = StoppedMemberState::read(&old_dir, old_wal.as_deref()).is_ok();
+    let on_other_nodes = journal.plan.as_ref().map(|plan| ObservedRevision {
+        from: "the other control-plane nodes".into(),
+        revision: plan.highest_revision,
+        at: None,
+    });
     let settings = RestoreSettings {
         source: source.into(),
         // The old member's data is never rolled forward.
@@ -92,7 +97,10 @@ pub(super) fn plan_new_member(
             repositories: related_repositories(source, &node.backup_path),
             data_dir: is_readable.then_some(old_dir),
             wal_dir: old_wal.filter(|_| is_readable),
-            known: earlier_restores(node),
+            known: earlier_restores(node)
+                .into_iter()
+                .chain(on_other_nodes)
+                .collect(),
         },
     };
     let advertised = parse_peer_urls("--initial-advertise-peer-urls", &urls.join(","))?;

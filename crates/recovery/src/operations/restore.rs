@@ -6,7 +6,8 @@ use crate::diagnosis::PeerState;
 use crate::error::{Result, bail, error_context, problem};
 use crate::inspect::node_and_peers::{NodeSurvey, resolve_backup, survey, survey_with};
 use crate::inspect::recovery_options;
-use crate::journal::{Journal, RecoveryOperation, RollForwardTarget};
+use crate::journal::plan::RollForwardTarget;
+use crate::journal::{Journal, RecoveryOperation};
 use crate::local_node::LocalNode;
 use crate::operations::join_and_resume::{new_journal, run_operation};
 use crate::operations::new_member_plan::plan_new_member;
@@ -19,7 +20,7 @@ use crate::restore_request::{ClusterRestoreOptions, RestoreFrom};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use restore::recovery_options::ranking::{
-    RecoveryOption, RecoveryOptionSource, RecoveryOptionVerdict, best_recovery_option,
+    RecoveryOption, RecoveryOptionVerdict, best_recovery_option,
 };
 use restore::{BackupSource, Caveat};
 use restore::{
@@ -98,22 +99,7 @@ impl RestorePlanner<'_> {
                 .restore_from_member(&survey, chosen, options.rows(chosen))
                 .await;
         };
-        if let (
-            RecoveryOptionSource::BackupAndChangeLog {
-                history,
-                is_downloaded,
-                ..
-            },
-            Some(revision),
-        ) = (&chosen.source, chosen.revision)
-        {
-            let incarnation = *history;
-            self.journal.later = Some(RollForwardTarget {
-                incarnation,
-                revision,
-                is_downloaded: *is_downloaded,
-            });
-        }
+        self.journal.later = RollForwardTarget::from_option(chosen);
         let mut rows = options.rows(chosen);
         if options.all.iter().any(is_from_disk) {
             let text = "changes that exist only in this node's data directory will not be \
@@ -166,7 +152,7 @@ impl RestorePlanner<'_> {
         let node = &self.node;
         self.journal.switch_to_disk_restore(option);
         let mut warnings = check_certificates(node, Timestamp::now())?;
-        warnings.extend(check_disk(node, option)?);
+        warnings.extend(check_disk(node, &option.source)?);
         rows.insert(0, ["node".into(), node.name().into()]);
         rows.push(old_member_row(node, &self.journal));
         rows.extend(peer_rows(survey, &self.journal));
@@ -190,20 +176,12 @@ impl RestorePlanner<'_> {
             together.revision = Some(plan.revision());
             journal.cluster_id = Some(format!("{:x}", plan.cluster_id));
         }
-        let members = plan.facts.membership.as_ref();
-        let survey = survey_with(node, members.map_or(&[], |membership| &membership.members)).await;
+        let survey = survey_with(node, &plan.source().members()?).await;
         check_peers(&survey, journal)?;
         if journal.together.is_some() {
             check_not_already_member(node, &survey, plan.cluster_id).await?;
         }
-        if let Some(refusal) = RestoreRefusal::downgrade(&plan.facts) {
-            bail!(
-                "cannot restore this backup: {refusal}; no changes were made. Use a backup \
-                 taken before the downgrade started or after it finished"
-            );
-        }
-        check_space_for_member(node, plan.needed_bytes)?;
-        let warnings = check_backup(node, &survey, plan.source(), Timestamp::now()).await?;
+        let warnings = check_new_member(node, &survey, &plan, journal).await?;
         let mut rows = plan_rows(node, &survey, &plan, journal, &warnings, self.dry_run);
         let at = match choice {
             BackupChoice::Newest(chosen, at) => {
@@ -250,6 +228,23 @@ impl RestorePlanner<'_> {
         self.node.journal_file.write(&self.journal)?;
         run_operation(&self.node, self.journal, self.console).await
     }
+}
+
+/// Checks that the node can run the member that `plan` builds from a backup. Returns warnings.
+pub(super) async fn check_new_member(
+    node: &LocalNode,
+    survey: &NodeSurvey,
+    plan: &RestorePlan,
+    journal: &Journal,
+) -> Result<Vec<String>> {
+    if let Some(refusal) = RestoreRefusal::downgrade(&plan.facts) {
+        bail!(
+            "cannot restore this backup: {refusal}; no changes were made. Use a backup taken \
+             before the downgrade started or after it finished"
+        );
+    }
+    check_space_for_member(node, plan.needed_bytes)?;
+    check_backup(node, survey, plan.source(), journal, Timestamp::now()).await
 }
 
 fn is_from_disk(option: &RecoveryOption) -> bool {

@@ -3,11 +3,12 @@
 
 use crate::console::{Console, ConsoleMessage};
 use crate::control_plane::JournalFile;
+use crate::data_history::name_or_id;
 use crate::diagnosis::DataDirState;
 use crate::error::{RecoveryError, Result, bail, problem};
-use crate::inspect::node_and_peers::name_or_id;
 use crate::journal::new_machine::NewMachineRecord;
-use crate::journal::{Journal, RecoveryOperation, RollForwardTarget};
+use crate::journal::plan::RollForwardTarget;
+use crate::journal::{Journal, RecoveryOperation};
 use crate::local_node::LocalNode;
 use crate::new_machine::install::{self, Installation, OTHER_MANIFESTS_DIR};
 use crate::new_machine::machine_files::{KUBELET_KUBECONFIG, MachineFiles};
@@ -22,6 +23,7 @@ use crate::preflight::data_loss;
 use crate::restore_request::ClusterRestoreOptions;
 use disk::durable_file;
 use etcd_client::EtcdCredentials;
+use etcd_file::membership::StoredMember;
 use host::local_address::{default_address, is_local_address};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -331,10 +333,15 @@ fn check_is_blank(node: &LocalNode, machine: &NewMachineRecord) -> Result<()> {
 /// Requires the administrator to name every old member, because silence proves nothing. Returns
 /// their names.
 fn check_without(source: &RestoreSource, without: &[String]) -> Result<Vec<String>> {
-    let members = source.members()?.into_iter();
-    let mut lost: Vec<_> = members
-        .map(|member| name_or_id(member.name, member.id))
-        .collect();
+    let members = source.members()?;
+    let name = |member: &StoredMember| name_or_id(member.name.clone(), member.id);
+    // A member's ID stands for its name.
+    let without = without.iter().map(|given| {
+        let member = members.iter().find(|one| format!("{:x}", one.id) == *given);
+        member.map_or_else(|| given.clone(), name)
+    });
+    let without: Vec<_> = without.collect();
+    let mut lost: Vec<_> = members.iter().map(name).collect();
     lost.sort();
     if let Some(unknown) = without.iter().find(|name| !lost.contains(name)) {
         bail!(

@@ -232,7 +232,7 @@ fn move_back(node: &LocalNode, journal: &Journal) -> Result<()> {
 
 /// Abandons a restore whose etcd was started but is not serving, and fences the node. The old
 /// member never restarts, because the new one may have served or been part of a quorum.
-async fn abandon_restore(
+pub(super) async fn abandon_restore(
     mut node: LocalNode,
     journal: Journal,
     console: &dyn Console,
@@ -373,7 +373,7 @@ pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Resu
         );
     };
     for warning in check_certificates(&node, Timestamp::now())? {
-        console.report(&format!("warning: {warning}"));
+        console.warn(&warning);
     }
     console.confirm(
         node.name(),
@@ -416,7 +416,7 @@ fn last_restore(node: &LocalNode) -> Result<Journal> {
 async fn check_single_member(node: &LocalNode) -> Result<()> {
     let survey = survey(node).await;
     let peers = survey.facts.peers.iter();
-    let others = peers.filter(|peer| matches!(peer.state, PeerState::Quorum | PeerState::Answers));
+    let others = peers.filter(|peer| peer.state <= PeerState::Answers);
     let others: Vec<_> = others.map(|peer| peer.name.as_str()).collect();
     if !others.is_empty() {
         bail!(
@@ -508,7 +508,7 @@ fn other_clusters(survey: &NodeSurvey) -> (Option<String>, Vec<String>) {
         // A restored member may be in the middle of restarting.
         PeerState::Unreachable | PeerState::Stopped => true,
         PeerState::Answers => !survey.endpoints.iter().any(|known| known.name == peer.name),
-        PeerState::Quorum => false,
+        PeerState::Quorum | PeerState::Reset => false,
     });
     let silent = silent.map(|peer| peer.name.clone()).collect();
     (other, silent)

@@ -70,10 +70,17 @@ impl<'n> OperationRunner<'n> {
 
     /// Runs steps until the operation finishes or has to wait for the user.
     pub(super) async fn run_steps(&mut self) -> Result<()> {
-        while !matches!(
-            self.journal.next,
-            OperationStep::Continue | OperationStep::Done
-        ) {
+        self.run_steps_before(OperationStep::Continue).await
+    }
+
+    /// Runs the steps up to the API server's, and starts it without waiting for it.
+    pub(super) async fn run_etcd_steps(&mut self) -> Result<()> {
+        self.run_steps_before(OperationStep::StartApiServer).await?;
+        self.start(ControlPlaneComponent::KubeApiserver)
+    }
+
+    async fn run_steps_before(&mut self, end: OperationStep) -> Result<()> {
+        while self.journal.next < end {
             self.run_next_step().await?;
             self.journal.next = self.journal.following_step();
             self.node.journal_file.write(&self.journal)?;
@@ -166,8 +173,8 @@ impl<'n> OperationRunner<'n> {
         match RestoreSource::open(Path::new(backup)).and_then(|backup| backup.members()) {
             Ok(of_backup) => members.extend(of_backup),
             // Not fatal: the new member has already been built from the backup.
-            Err(error) => self.console.report(&format!(
-                "warning: cannot read the member list from the backup: {error}"
+            Err(error) => self.console.warn(&format!(
+                "cannot read the member list from the backup: {error}"
             )),
         }
         members
@@ -269,7 +276,21 @@ impl<'n> OperationRunner<'n> {
         }
     }
 
+    /// Returns whether an earlier fence operation has left nothing to stop or to wait for.
+    fn is_still_fenced(&self) -> bool {
+        let is_stopped = |stopped: &StoppedComponent| {
+            !self.node.manager.can_start(&stopped.started_by) && !self.is_running(stopped)
+        };
+        self.journal.was_stood_down
+            && self.journal.operation != RecoveryOperation::StandDown
+            && self.journal.stopped.iter().all(is_stopped)
+            && !is_locked(self.node.data_dir())
+    }
+
     async fn stop(&self) -> Result<()> {
+        if self.is_still_fenced() {
+            return Ok(());
+        }
         // Save the binary in case this node's disk is restored, even after an abandoned restore.
         if self.journal.operation != RecoveryOperation::Join {
             etcd_binary::save_if_running(self.node, &self.dirs(), self.console);
@@ -386,8 +407,8 @@ impl<'n> OperationRunner<'n> {
             }
             Ok(_) => {}
             Err(error) => {
-                self.console.report(&format!(
-                    "warning: cannot compare this node's previous data with the restored data: {}",
+                self.console.warn(&format!(
+                    "cannot compare this node's previous data with the restored data: {}",
                     error.cause()
                 ));
                 return Ok(());
@@ -409,6 +430,10 @@ impl<'n> OperationRunner<'n> {
             Some(&path),
             &*monitor,
         ) {
+            Ok(changes) if !changes.is_later_state => self.console.report(
+                "this node's previous data is older than the restored data, or was reset, so it \
+                 does not show what the restore has lost",
+            ),
             Ok(changes) => {
                 self.console
                     .show(ConsoleMessage::Concerns(&changes.concerns));
@@ -417,8 +442,8 @@ impl<'n> OperationRunner<'n> {
                     path.display()
                 ));
             }
-            Err(error) => self.console.report(&format!(
-                "warning: cannot determine which objects will change: {error}"
+            Err(error) => self.console.warn(&format!(
+                "cannot determine which objects will change: {error}"
             )),
         }
         Ok(())

@@ -16,7 +16,7 @@ use host::local_address::is_local_endpoint;
 use jiff::Timestamp;
 use platform::control_plane::ComponentLauncher;
 use policy::metadata::{BackupMetadata, V2_DATA_NOTE};
-use restore::recovery_options::ranking::{RecoveryOption, RecoveryOptionSource};
+use restore::recovery_options::ranking::RecoveryOptionSource;
 use restore::v2_store::member_uses_v2;
 use restore::{DB_FILE, RestoreSource, StoppedMemberState, is_locked};
 use std::path::Path;
@@ -209,7 +209,7 @@ pub(crate) fn check_peers(survey: &NodeSurvey, journal: &Journal) -> Result<()> 
     let peers = &survey.facts.peers;
     let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
     let mut without = journal.without.iter();
-    if let Some(unknown) = without.find(|name| !known.contains(&name.as_str())) {
+    if let Some(unknown) = without.find(|name| !peers.iter().any(|peer| peer.is_called(name))) {
         let known = if known.is_empty() {
             "no other members are known".to_string()
         } else {
@@ -240,7 +240,7 @@ pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Res
             quorum.join(", ")
         );
     }
-    let answers = in_state(PeerState::Answers);
+    let answers = [in_state(PeerState::Reset), in_state(PeerState::Answers)].concat();
     if !answers.is_empty() {
         bail!(
             "etcd is still running on {}; no changes were made. To avoid split brain, first \
@@ -250,8 +250,9 @@ pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Res
         );
     }
     let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
-    let mut missing = known.clone();
-    missing.retain(|name| !journal.without.iter().any(|given| given == name));
+    let is_listed = |peer: &ProbedPeer| journal.without.iter().any(|given| peer.is_called(given));
+    let missing = peers.iter().filter(|peer| !is_listed(peer));
+    let missing: Vec<_> = missing.map(|peer| peer.name.as_str()).collect();
     if !missing.is_empty() {
         let members = peers.len() + 1;
         let quorum = members / 2 + 1;
@@ -316,7 +317,7 @@ fn is_co_restored(journal: &Journal, peer: &ProbedPeer) -> bool {
         // A member does not report its cluster ID while it waits for the others.
         PeerState::Stopped | PeerState::Answers => true,
         // A peer with quorum is recognized by its cluster ID instead.
-        PeerState::Quorum => false,
+        PeerState::Quorum | PeerState::Reset => false,
         // The peer may be running behind a network partition.
         PeerState::Unreachable => false,
     };
@@ -324,9 +325,9 @@ fn is_co_restored(journal: &Journal, peer: &ProbedPeer) -> bool {
 }
 
 /// Checks the space and the quota for a restore of this node's own member. Returns warnings.
-pub(crate) fn check_disk(node: &LocalNode, option: &RecoveryOption) -> Result<Vec<String>> {
+pub(crate) fn check_disk(node: &LocalNode, source: &RecoveryOptionSource) -> Result<Vec<String>> {
     let data_dir = node.old_data_dirs().0;
-    if option.source == RecoveryOptionSource::Database {
+    if *source == RecoveryOptionSource::Database {
         check_space_for_member(node, db_bytes(&data_dir))?;
     } else {
         check_space_for_replay(node, &data_dir)?;
@@ -416,11 +417,14 @@ pub(crate) async fn check_backup(
     node: &LocalNode,
     survey: &NodeSurvey,
     source: &RestoreSource,
+    journal: &Journal,
     now: Timestamp,
 ) -> Result<Vec<String>> {
+    // A plan has compared the histories of all nodes, and told the user what it replaces.
+    let is_planned = journal.plan.is_some();
     let issues = check_compatibility(
         &cluster_identity::node_fingerprint(node, &survey.facts.member, survey.old.as_ref()).await,
-        &cluster_identity::backup_fingerprint(node, source, true)?,
+        &cluster_identity::backup_fingerprint(node, source, !is_planned)?,
     );
     let mut refusals = issues.refusals;
     let mut warnings = issues.warnings;
@@ -437,6 +441,7 @@ pub(crate) async fn check_backup(
     }
     if let (Some(best), Some(record)) = (&survey.facts.backup, &source.record)
         && best.revision > record.snapshot.revision
+        && !is_planned
     {
         warnings.push(format!(
             "a newer verified backup exists: {} (revision {})",

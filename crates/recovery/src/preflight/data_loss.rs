@@ -87,6 +87,11 @@ fn loss_summary(
     changes: Option<&RestoreImpact>,
 ) -> String {
     match changes.map(|changes| changes.revisions) {
+        Some(0..) if changes.is_some_and(|changes| !changes.is_later_state) => {
+            return "\nThis node's etcd was reset after the data being restored. Everything \
+                written since then will be lost.\n"
+                .into();
+        }
         Some(0) => return "\nNone of this node's data will be lost.\n".into(),
         Some(..0) => {
             return "\nThis node's data is at a lower revision than the data being restored. If \
@@ -120,9 +125,7 @@ fn loss_summary(
 
 fn top_losses_text(changes: &RestoreImpact, command: &str) -> String {
     let mut text = String::new();
-    // If the old data has a lower revision, it is unknown which side is newer.
-    let worst = changes.worst.iter().filter(|_| changes.revisions > 0);
-    for (change, name) in worst {
+    for (change, name) in &changes.worst {
         text += &format!("  {name}: {}\n", describe_loss(*change));
     }
     format!("{text}To review all differences before you continue, run: {command}\n")

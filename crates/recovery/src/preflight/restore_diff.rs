@@ -4,8 +4,12 @@ use crate::error::Result;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use etcd_file::keyspace::KeyDifferenceKind;
-use kubernetes_objects::{PostRestoreConcern, PostRestoreReview, is_user_change, loss_rank};
-use restore::{ChangedKey, KeyspaceDiff, display_kind, read_stored_values, write_diff_json};
+use kubernetes_objects::{
+    PostRestoreConcern, PostRestoreReview, is_user_change, loss_rank, object_uid,
+};
+use restore::{
+    ChangedKey, KeyspaceDiff, display_kind, read_stored_value, read_stored_values, write_diff_json,
+};
 use std::collections::BTreeMap;
 use std::path::Path;
 use text::escape::one_line;
@@ -21,6 +25,9 @@ const COMPACT_REV_KEY: &str = "compact_rev_key";
 pub(crate) struct RestoreImpact {
     /// The old data's revision minus the backup's.
     pub(super) revisions: i64,
+    /// Whether the old data continues the backup. If it was reset or lags behind, its differences
+    /// are not lost changes, so `worst` and `concerns` are empty.
+    pub(crate) is_later_state: bool,
     /// The most significant lost objects, worst first.
     pub(super) worst: Vec<(KeyDifferenceKind, String)>,
     /// What the user should inspect before the controllers start.
@@ -48,7 +55,14 @@ impl RestoreImpact {
         }
         let mut review = PostRestoreReview::default();
         let mut ranked = BTreeMap::new();
+        // Set only if the namespace that identifies the cluster differs.
+        let mut namespace_key = None;
         let mut observe = |key: ChangedKey| {
+            if (key.object.as_ref())
+                .is_some_and(|one| one.resource == "namespaces" && one.name == "kube-system")
+            {
+                namespace_key = Some(key.key.clone());
+            }
             let record = key.from.as_ref().or(key.to.as_ref());
             // A replacement machine is missing from the backup, but must not be powered off.
             if let (Some(object), Some(record)) = (&key.object, record)
@@ -71,11 +85,20 @@ impl RestoreImpact {
         };
         difference.for_each_change(&mut observe, monitor)?;
         monitor.finish();
-        Ok(RestoreImpact {
-            revisions: difference.from.revision - difference.to.revision,
-            worst: worst_losses(ranked.into_values().collect(), old, backup),
-            concerns: concerns(&review, old, backup),
-        })
+        let revisions = difference.from.revision - difference.to.revision;
+        let uid = |path| object_uid(&read_stored_value(path, namespace_key.as_ref()?)?);
+        let is_later_state = revisions >= 0 && uid(old) == uid(backup);
+        let mut impact = RestoreImpact {
+            revisions,
+            is_later_state,
+            worst: Vec::new(),
+            concerns: Vec::new(),
+        };
+        if is_later_state {
+            impact.worst = worst_losses(ranked.into_values().collect(), old, backup);
+            impact.concerns = concerns(&review, old, backup);
+        }
+        Ok(impact)
     }
 }
 

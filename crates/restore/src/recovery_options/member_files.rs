@@ -98,7 +98,11 @@ impl MemberRecoveryFiles<'_> {
                 options.extend(problem.map(|problem| rejected(DatabaseAndWal, problem)));
                 if replayed.replayed_entries > 0 || source == DatabaseAndWal {
                     let verdict = validate(&replayed.db, replayed.revision);
+                    // An entry creates at most one revision.
+                    let committed = (replayed.revision)
+                        .saturating_sub_unsigned(replayed.maybe_unconfirmed_entries);
                     let option = RecoveryOption {
+                        committed: Some(committed.max(survivor.revision)),
                         caveats: caveats(&replayed),
                         ..RecoveryOption::new(source, Some(replayed.revision), verdict)
                     };

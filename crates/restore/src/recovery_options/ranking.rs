@@ -65,14 +65,16 @@ pub struct RecoveryOption {
         serialize_with = "serialize_messages"
     )]
     pub caveats: Vec<Caveat>,
-    /// The Raft term of the last WAL entry. It outranks the revision when comparing members,
-    /// because a deposed leader can have more entries, none of them committed (`isUpToDate` in
-    /// etcd-io/raft, `log.go`).
+    /// The Raft term of the last WAL entry. A member with a lower term than another may be a
+    /// deposed leader, whose entries after `committed` do not count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_term: Option<u64>,
     /// The highest revision that a readable WAL could lead to, if it cannot be replayed.
     #[serde(skip)]
     pub unreplayed_to: Option<i64>,
+    /// For a replayed WAL, the revision up to which its entries are known to be committed.
+    #[serde(skip)]
+    pub committed: Option<i64>,
 }
 
 fn serialize_messages<S: serde::Serializer>(caveats: &[Caveat], to: S) -> Result<S::Ok, S::Error> {
@@ -139,6 +141,7 @@ impl RecoveryOption {
             caveats: Vec::new(),
             raft_term: None,
             unreplayed_to: None,
+            committed: None,
         }
     }
 
@@ -148,6 +151,11 @@ impl RecoveryOption {
             self.verdict,
             RecoveryOptionVerdict::Verified | RecoveryOptionVerdict::Unverified(_)
         )
+    }
+
+    /// Returns whether the option failed its checks, rather than merely being older.
+    pub fn is_unusable(&self) -> bool {
+        !self.is_valid() && self.verdict != RecoveryOptionVerdict::Superseded
     }
 
     /// Returns a sort key. Higher is better.

@@ -386,6 +386,11 @@ impl ServerState {
         // `cluster-restore` reports an unreadable journal.
         let journal = journal.ok()??;
         Some(match journal.next {
+            _ if journal.plan.is_some() => {
+                "a `recover` command has not finished on this node. If it is no longer running, \
+                 run it again with the same flags"
+                    .into()
+            }
             OperationStep::Continue => {
                 "the controller manager and scheduler on this node are still stopped after a \
                  restore. Check the restored data, then run `etcd-lifeboat cluster-restore \

@@ -128,6 +128,12 @@ impl KubeadmCluster {
         Ok(command_in_network(pid, &kubeconfig, program))
     }
 
+    /// Returns a host command that can reach all nodes, but runs on none of them.
+    #[must_use]
+    pub fn workstation_command(&self, program: &Path) -> Command {
+        self.switch.command(program)
+    }
+
     /// Adds a control-plane node and waits until it is ready.
     pub fn join(&mut self) -> Result<&RealNode, String> {
         let Some(first) = self.nodes.iter().find(|node| node.is_on()) else {

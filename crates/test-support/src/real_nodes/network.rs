@@ -15,7 +15,11 @@ pub(super) struct Switch(PrivateNetwork);
 
 impl Switch {
     pub(super) fn create() -> Result<Switch, String> {
-        let bridge = "ip link add br0 type bridge && ip link set br0 up";
+        // The bridge's own address stands for an administrator's workstation. With a fixed MAC
+        // address, it stays reachable while nodes come and go.
+        let bridge = &format!(
+            "ip link add br0 address 02:00:00:00:00:01 type bridge && ip address add {PREFIX}.1/24 dev br0 && ip link set br0 up"
+        );
         let network = PrivateNetwork::create_with(bridge).map(Switch);
         network.ok_or_else(|| {
             "a network namespace with a bridge cannot be made here: that needs root, and iproute2".into()
@@ -60,6 +64,10 @@ impl Switch {
     pub(super) fn set_connected(&self, number: usize, connected: bool) -> Result<(), String> {
         let state = if connected { "up" } else { "down" };
         self.ip(&format!("link set v{number} {state}"))
+    }
+
+    pub(super) fn command(&self, program: &Path) -> Command {
+        self.0.command(program)
     }
 
     fn ip(&self, words: &str) -> Result<(), String> {

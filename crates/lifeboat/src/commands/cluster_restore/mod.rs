@@ -1,5 +1,6 @@
 //! Implements `etcd-lifeboat cluster-restore`.
 
+pub(crate) mod stdio;
 pub(crate) mod terminal;
 
 use crate::cli::backup_source::SourceArgs;
@@ -16,7 +17,9 @@ use recovery::diagnosis::{
     DataDirState, DiagnosedSituation, DiagnosisInputs, LocalMemberState, RecoveryAdvice, advise,
 };
 use recovery::journal::MultiMemberRestoreSettings;
-use recovery::{ClusterRestoreOptions, LocalNode, NewMachine, RecoveryError, RestoreFrom};
+use recovery::{
+    ClusterRestoreOptions, JoinPolicy, LocalNode, NewMachine, RecoveryError, RestoreFrom,
+};
 use repository::directory::DEFAULT_ROOT;
 use repository::timeline::PointInTime;
 use restore::BackupSource;
@@ -38,7 +41,8 @@ use terminal::{TerminalConsole, options_table};
 /// own name and address. List all old members in --without.
 ///
 /// Restore only one node (unless you use --members). Fence the other control-plane nodes with
-/// --stand-down before the restore, and rejoin them with --join afterward.
+/// --stand-down before the restore, and rejoin them with --join afterward. If you have SSH access
+/// to the nodes, `etcd-lifeboat recover` does all of this for you.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -84,8 +88,12 @@ pub(crate) struct Args {
     /// requests, the node is left fenced, as with --stand-down
     #[arg(long, group = "action")]
     rollback: bool,
+    /// Serve a `recover` command on standard input and output
+    #[arg(long, hide = true, exclusive = true)]
+    stdio: bool,
     /// Force --rollback even if clients have already seen the restored data. Starts a new cluster
-    /// from this node's pre-restore data and discards all changes made since the restore
+    /// from this node's pre-restore data and discards all changes made since the restore. With
+    /// --join, join a cluster even if it lacks data that this node has
     #[arg(long)]
     force: bool,
     /// Members to exclude from the restore (comma-separated). Each must be permanently gone or
@@ -238,8 +246,8 @@ impl Args {
         if self.restore_id.is_some() && self.members.is_none() {
             return Some("--restore-id requires --members");
         }
-        if self.force && !self.rollback {
-            return Some("--force requires --rollback");
+        if self.force && !(self.rollback || self.join) {
+            return Some("--force requires --rollback or --join");
         }
         if self.endpoint.is_some() && !(self.join || self.resume) {
             return Some("--endpoint requires --join or --resume");
@@ -267,6 +275,9 @@ impl Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    if args.stdio {
+        return stdio::run();
+    }
     if let Some(problem) = args.misplaced_flag() {
         return Err(usage_error(problem));
     }
@@ -325,7 +336,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     } else if args.stand_down {
         runtime.block_on(recovery::fence_node(node, terminal))?;
     } else if args.join {
-        runtime.block_on(recovery::join(node, args.endpoint, terminal))?;
+        let policy = if args.force {
+            JoinPolicy::Any
+        } else {
+            JoinPolicy::WithData
+        };
+        runtime.block_on(recovery::join(node, args.endpoint, &policy, terminal))?;
     } else if args.resume {
         runtime.block_on(recovery::resume(node, args.endpoint, terminal))?;
     } else if args.rollback && args.force {

@@ -20,6 +20,7 @@ impl Console for TerminalConsole {
     fn show(&self, message: ConsoleMessage<'_>) {
         match message {
             ConsoleMessage::Step(text) => report_step(text),
+            ConsoleMessage::Warning(text) => report_step(&format!("warning: {text}")),
             ConsoleMessage::Reason(text) => output::note(text),
             ConsoleMessage::Result(text) => (self.print)(text),
             ConsoleMessage::Plan(rows) => (self.print)(&table(["PLAN", ""], rows.iter().cloned())),
@@ -64,7 +65,7 @@ pub(crate) fn options_table(all: &[RecoveryOption]) -> String {
     table(["RECOVERY OPTION", "RECOVERY POINT", "STATUS"], rows) + "\n"
 }
 
-fn format_attachments(all: &[VolumeAttachment]) -> String {
+pub(super) fn format_attachments(all: &[VolumeAttachment]) -> String {
     let rows = all.iter().take(MAX_LISTED_ATTACHMENTS).map(|attachment| {
         [
             one_line(&attachment.node),
@@ -86,7 +87,7 @@ fn format_attachments(all: &[VolumeAttachment]) -> String {
     )
 }
 
-fn format_concerns(concerns: &[PostRestoreConcern]) -> String {
+pub(super) fn format_concerns(concerns: &[PostRestoreConcern]) -> String {
     let mut text = String::new();
     for concern in concerns {
         text += &match concern.reason.split_once(". ") {

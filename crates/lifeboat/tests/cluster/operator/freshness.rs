@@ -278,3 +278,24 @@ fn freshness_follows_node_membership_and_labels() {
             .then_some(())
     });
 }
+
+#[test]
+fn a_file_copy_mismatch_is_reported_in_the_status_and_as_an_event() {
+    let Some(cluster) = cluster(1, None) else {
+        return;
+    };
+    let _operator = Operator::start(&cluster, "a", &[]);
+    often(&cluster);
+    wait_until_well(&cluster, 1);
+    let has_warning = || Some(node_backup(&cluster, "node-1")?["fileCopyMismatch"].is_string());
+    let has_event = || events(&cluster).contains("Warning FileCopyMismatch NodeBackup/node-1");
+    assert!(has_warning() == Some(false) && !has_event());
+    // `backup::file_source` tests that a differing copy leaves this file behind.
+    let repository = cluster.nodes()[0].root.join("var/lib/etcd-auto-backup");
+    std::fs::write(repository.join(".file-copy-mismatch"), "").unwrap();
+    wait_until("the warning", || {
+        (has_warning()? && has_event()).then_some(())
+    });
+    std::fs::remove_file(repository.join(".file-copy-mismatch")).unwrap();
+    wait_until("the end of the warning", || (!has_warning()?).then_some(()));
+}

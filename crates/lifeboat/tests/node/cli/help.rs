@@ -373,9 +373,8 @@ fn a_reader_that_goes_away_is_no_crash() {
 #[test]
 fn every_example_of_cluster_restore_appears_in_the_runbooks() {
     let pages = [
-        include_str!("../../../../../docs/runbooks/quorum-loss.md"),
+        include_str!("../../../../../docs/runbooks/without-ssh.md"),
         include_str!("../../../../../docs/runbooks/all-nodes-lost.md"),
-        include_str!("../../../../../docs/runbooks/roll-back.md"),
     ]
     .concat();
     let lines: Vec<_> = pages.lines().map(str::trim).collect();

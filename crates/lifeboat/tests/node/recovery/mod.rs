@@ -10,5 +10,6 @@ mod new_machine;
 mod plain_keys;
 mod platforms;
 mod property;
+mod recover;
 mod systemd;
 pub(crate) mod workload;

@@ -355,6 +355,19 @@ fn k3s_and_rke2_get_reset_commands_and_a_token_check() {
             said.contains("and is newer than the backup") && said.contains(" --cluster-reset\n"),
             "{said}"
         );
+        // `recover` relays the same steps, and changes nothing.
+        let files = format!("find /etc {data_dir} -type f -exec sha256sum {{}} + | sort");
+        let before = edge.ok(&files);
+        let relayed = edge
+            .machine
+            .run("etcd-lifeboat recover local --yes --continue");
+        assert_eq!(relayed.status.code(), Some(1), "{}", told(&relayed));
+        assert!(
+            told(&relayed).contains(" --cluster-reset\n"),
+            "{}",
+            told(&relayed)
+        );
+        assert_eq!(edge.ok(&files), before);
         let name = edge.ok(&format!("ls {BACKUPS}"));
         let said = edge.refused(name.trim());
         assert!(said.contains("--cluster-reset-restore-path="), "{said}");

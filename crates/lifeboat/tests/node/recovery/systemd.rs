@@ -14,13 +14,13 @@ use test_support::requirement::{scaled_timeout, skip};
 use test_support::scratch_dir::TestDir;
 use test_support::systemd_machine::{SystemdMachine, install_program};
 
-const NUMBERS: [usize; 3] = [1, 2, 3];
+pub(super) const NUMBERS: [usize; 3] = [1, 2, 3];
 const DATA_DIR: &str = "/var/lib/etcd";
 const LOG_DISK: &str = "/var/lib/etcd-log";
 /// etcd cannot create its WAL in a directory that is itself a mount point.
 const WAL_DIR: &str = "/var/lib/etcd-log/wal";
 
-fn ip(number: usize) -> String {
+pub(super) fn ip(number: usize) -> String {
     format!("127.0.0.{}", 10 + number)
 }
 
@@ -123,7 +123,7 @@ fn install(machine: &SystemdMachine, number: usize) {
 pub(super) struct Machines {
     machines: Vec<SystemdMachine>,
     programs: TestDir,
-    network: Arc<PrivateNetwork>,
+    pub(super) network: Arc<PrivateNetwork>,
     pub(super) authority: CertificateAuthority,
 }
 
@@ -204,7 +204,7 @@ impl Machines {
         self.switch_on(self.machines.len());
     }
 
-    fn switch_on(&mut self, number: usize) {
+    pub(super) fn switch_on(&mut self, number: usize) {
         self.machines[number - 1].power_on();
     }
 
@@ -271,14 +271,14 @@ impl Machines {
         }
     }
 
-    fn put(&self, number: usize, key: &str) -> i64 {
+    pub(super) fn put(&self, number: usize, key: &str) -> i64 {
         let put = self.etcdctl(number, &format!("put {key} value -w json"));
         let put: Value =
             serde_json::from_slice(&put.stdout).unwrap_or_else(|_| panic!("{}", told(&put)));
         put["header"]["revision"].as_i64().unwrap()
     }
 
-    fn has(&self, number: usize, key: &str) -> bool {
+    pub(super) fn has(&self, number: usize, key: &str) -> bool {
         let got = self.etcdctl(number, &format!("get --print-value-only {key}"));
         assert!(got.status.success(), "{}", told(&got));
         got.stdout == b"value\n"
@@ -314,7 +314,7 @@ impl Machines {
         }
     }
 
-    fn situation(&self, number: usize) -> String {
+    pub(super) fn situation(&self, number: usize) -> String {
         let output = self.run(number, "etcd-lifeboat cluster-restore --output json");
         let found: Value =
             serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", told(&output)));
@@ -605,7 +605,7 @@ fn cluster_restores_to_a_point_after_its_only_backup() {
     let said = machines.refused(1, &far);
     assert!(said.contains(&format!("--at-revision {seen}")), "{said}");
     // Run the command from the runbook.
-    let page = include_str!("../../../../../docs/runbooks/roll-back.md");
+    let page = include_str!("../../../../../docs/runbooks/without-ssh.md");
     let (_, block) = page.split_once("```sh moment-plan\n").unwrap();
     let (command, _) = block.split_once('\n').unwrap();
     let moment = format!("--at-revision {wanted}");
