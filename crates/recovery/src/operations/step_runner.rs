@@ -426,7 +426,7 @@ impl<'n> OperationRunner<'n> {
             self.node.name(),
             &old_dir,
             old_wal,
-            &backup,
+            (&backup, self.journal.later.map(|later| later.revision)),
             Some(&path),
             &*monitor,
         ) {

@@ -73,7 +73,7 @@ fn compare(
         Some(_) => Some(temporary_snapshot(source, &*monitor)?),
     };
     let new = later.as_ref().map_or(&source.path, |later| &later.path);
-    RestoreImpact::compute(node.name(), old, wal, new, None, &*monitor)
+    RestoreImpact::compute(node.name(), old, wal, (new, None), None, &*monitor)
 }
 
 fn modified_at(database: &Path) -> Option<Timestamp> {

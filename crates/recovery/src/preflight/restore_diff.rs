@@ -35,12 +35,13 @@ pub(crate) struct RestoreImpact {
 }
 
 impl RestoreImpact {
-    /// Compares the old data with a backup, and writes all changes to `file` if given.
+    /// Compares the old data with a backup, and writes all changes to `file` if given. If the
+    /// backup's revision has been bumped, `before_bump` is its original one.
     pub(crate) fn compute(
         own_node: &str,
         old: &Path,
         wal: Option<&Path>,
-        backup: &Path,
+        (backup, before_bump): (&Path, Option<i64>),
         file: Option<&Path>,
         monitor: &dyn ProgressMonitor,
     ) -> Result<Self> {
@@ -85,7 +86,7 @@ impl RestoreImpact {
         };
         difference.for_each_change(&mut observe, monitor)?;
         monitor.finish();
-        let revisions = difference.from.revision - difference.to.revision;
+        let revisions = difference.from.revision - before_bump.unwrap_or(difference.to.revision);
         let uid = |path| object_uid(&read_stored_value(path, namespace_key.as_ref()?)?);
         let is_later_state = revisions >= 0 && uid(old) == uid(backup);
         let mut impact = RestoreImpact {

@@ -335,7 +335,14 @@ fn restore_warns_if_the_other_members_still_have_a_quorum() {
         let said = machine.ok(restore);
         said.contains("(m2, m3) still have quorum").then_some(())
     });
-    // With a quorum, the answer is still to join.
+    // These members have none of the backup's data, so this node must not join them.
+    assert_eq!(machine.diagnosis()["situation"], "quorum-lost");
+    assert_eq!(
+        machine.run("etcd-lifeboat cluster-restore --join --yes").0,
+        Some(1)
+    );
+    // Without that evidence, the answer is still to join.
+    machine.ok(&format!("mv {BACKUPS} /root/backups"));
     assert_eq!(
         machine.diagnosis()["next"][0],
         "etcd-lifeboat cluster-restore --join"

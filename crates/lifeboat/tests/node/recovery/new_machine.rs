@@ -2,7 +2,7 @@
 
 use super::systemd::Machines;
 use crate::support::node::told;
-use test_support::etcd_binaries::require_default;
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
 
 const NEW: usize = 4;
 const FLAGS: &str = "/root/backup --node-name m4 --advertise-address 127.0.0.14";
@@ -68,6 +68,34 @@ fn assert_is_restored(machines: &Machines) {
         ),
         ""
     );
+}
+
+#[test]
+fn members_are_called_by_name_even_if_the_database_has_only_their_ids() {
+    let binaries = require(EtcdMinorVersion(3, 5));
+    let Some(mut machines) = binaries.and_then(|binaries| Machines::start(&binaries)) else {
+        return;
+    };
+    machines.put(1, "greeting");
+    // etcd 3.5 does not store the name of a member that is added later.
+    machines.ok(
+        3,
+        "systemctl stop etcd && etcd-lifeboat cluster-restore --join --yes",
+    );
+    machines.ok(1, "etcd-lifeboat backup --min-free 1");
+    let members = told(&machines.etcdctl(1, "member list"));
+    let line = members.lines().find(|line| line.contains(" m3,")).unwrap();
+    let id = line.split_once(',').unwrap().0.to_string();
+    provision(&mut machines, 1);
+    provide_ca_key(&machines);
+    for number in 1..NEW {
+        machines.lose_power(number);
+    }
+    for name in ["m3", &id] {
+        let plan =
+            format!("etcd-lifeboat cluster-restore {FLAGS} --without m1,m2,{name} --dry-run");
+        assert!(!machines.ok(NEW, &plan).contains(&id));
+    }
 }
 
 #[test]
