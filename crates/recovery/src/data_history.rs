@@ -1,6 +1,6 @@
 //! Identifies the history of a running member, a stopped one or a backup.
 
-use crate::decision::facts::{ClusterMember, RunningCluster};
+use crate::decision::facts::{BackupFacts, ClusterMember, RunningCluster};
 use crate::journal::plan::{History, RestoredRevisions};
 use etcd_client::MemberClient;
 use etcd_file::origin::{HexId, RestoreOrigin};
@@ -8,6 +8,23 @@ use kubernetes_objects::{created_at, object_uid};
 use policy::metadata::BackupMetadata;
 use restore::{StoppedMemberState, read_stored_value};
 use std::path::Path;
+
+/// What a probe needs to tell whether a member has the cluster's data.
+#[derive(Clone, Default)]
+pub(crate) struct ExpectedData {
+    /// The keys at which the `kube-system` namespace may be stored.
+    pub(crate) namespace_keys: Vec<String>,
+    /// The node's best backup, and its number of keys.
+    pub(crate) backup: Option<(BackupFacts, u64)>,
+}
+
+impl ExpectedData {
+    pub(crate) fn is_lost_in(&self, cluster: &RunningCluster) -> bool {
+        self.backup.as_ref().is_some_and(|(backup, _)| {
+            backup.shows_reset(&cluster.history, Some(cluster.comparable_revision()))
+        })
+    }
+}
 
 /// `namespace` is the stored `kube-system` namespace.
 fn history(
@@ -30,18 +47,28 @@ fn history(
     }
 }
 
-/// Describes the cluster of a member that responds. `keys` are those at which `kube-system` may be
-/// stored.
+/// Describes the cluster of a member that responds.
 pub(crate) async fn of_running(
     member: &MemberClient,
     (cluster_id, revision): (u64, i64),
-    keys: &[String],
+    expected: &ExpectedData,
 ) -> RunningCluster {
     let mut namespace = None;
-    for key in keys {
+    for key in &expected.namespace_keys {
         if namespace.is_none() {
             namespace = member.get_serializable(key).await.ok().flatten();
         }
+    }
+    // Without Kubernetes, nothing in the data identifies the cluster. The request fails if the
+    // revision has been compacted, which proves nothing.
+    let mut contradicts_backup = false;
+    if let Some((backup, keys)) = &expected.backup
+        && (backup.history.uid.is_none() || namespace.is_none())
+        && (1..=revision).contains(&backup.revision)
+    {
+        let found = member.count_keys(backup.revision).await;
+        // A revision bump stores a record with an empty key, which no range request can include.
+        contradicts_backup = found.is_ok_and(|found| !(found..=found + 1).contains(keys));
     }
     let members = member.members().await.unwrap_or_default().into_iter();
     let members = members.map(|member| ClusterMember {
@@ -56,6 +83,7 @@ pub(crate) async fn of_running(
     RunningCluster {
         history: history(format!("{cluster_id:x}"), namespace.as_deref(), None),
         revision,
+        contradicts_backup,
         endpoint: member.endpoint().into(),
         members,
     }

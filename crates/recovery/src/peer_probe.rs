@@ -1,7 +1,7 @@
 //! Locates and probes the other members of the cluster.
 
-use crate::data_history;
-use crate::decision::facts::{BackupFacts, RunningCluster};
+use crate::data_history::{self, ExpectedData};
+use crate::decision::facts::RunningCluster;
 use crate::diagnosis::{PeerState, ProbedPeer};
 use etcd_client::{ConnectionConfig, MemberClient, fetch_peer_client_urls};
 use policy::metadata::BackupMetadata;
@@ -22,21 +22,6 @@ pub(crate) struct PeerEndpoint {
     pub(crate) has_quorum: bool,
     /// Whether its cluster has lost the data of this node's backup.
     pub(crate) is_reset: bool,
-}
-
-/// What a probe needs to tell whether a peer has the cluster's data.
-#[derive(Clone, Default)]
-pub(super) struct ExpectedData {
-    /// The keys at which the `kube-system` namespace may be stored.
-    pub(super) namespace_keys: Vec<String>,
-    pub(super) backup: Option<BackupFacts>,
-}
-
-impl ExpectedData {
-    pub(super) fn is_lost_in(&self, cluster: &RunningCluster) -> bool {
-        let backup = self.backup.as_ref();
-        backup.is_some_and(|backup| backup.shows_reset(&cluster.history, Some(cluster.revision)))
-    }
 }
 
 pub(super) struct PeerAddresses {
@@ -136,7 +121,7 @@ pub(super) async fn probe_peer(
     let mut state = PeerState::Unreachable;
     let (mut endpoint, mut cluster) = (None, None);
     for connection in connections {
-        let found = match probe_client_endpoint(&connection, &expected.namespace_keys).await {
+        let found = match probe_client_endpoint(&connection, &expected).await {
             Ok((cluster_id, with_quorum)) => {
                 let found = match &with_quorum {
                     Some(cluster) if expected.is_lost_in(cluster) => PeerState::Reset,
@@ -178,7 +163,7 @@ pub(super) async fn probe_peer(
 /// authentication.
 pub(super) async fn probe_client_endpoint(
     connection: &ConnectionConfig,
-    namespace_keys: &[String],
+    expected: &ExpectedData,
 ) -> Result<(u64, Option<RunningCluster>), PeerState> {
     // Even if TLS fails, a TCP probe shows whether anything is listening.
     let Ok(member) = MemberClient::connect(connection).await else {
@@ -187,7 +172,7 @@ pub(super) async fn probe_client_endpoint(
     match (member.linearizable_revision().await, member.status().await) {
         (Ok(Some(revision)), Ok(status)) => {
             let id = status.cluster_id;
-            let cluster = data_history::of_running(&member, (id, revision), namespace_keys).await;
+            let cluster = data_history::of_running(&member, (id, revision), expected).await;
             Ok((id, Some(cluster)))
         }
         (_, Ok(status)) => Ok((status.cluster_id, None)),

@@ -6,9 +6,9 @@
 
 use super::new_machine_instructions;
 use super::peer_probe::{
-    ExpectedData, PeerEndpoint, endpoints_with_quorum, peer_urls_by_name, probe_client_endpoint,
+    PeerEndpoint, endpoints_with_quorum, peer_urls_by_name, probe_client_endpoint,
 };
-use crate::data_history;
+use crate::data_history::{self, ExpectedData};
 use crate::decision::facts::BackupFacts;
 use crate::error::bail;
 use crate::error::{PlatformRestoreAdvice, Result};
@@ -71,16 +71,19 @@ pub(super) async fn platform_restore_advice(
     let record = best.as_ref().and_then(RepositoryEntry::metadata);
     let backup = best.as_ref().zip(record).map(|(entry, record)| {
         let history = data_history::of_backup(&backups.join(&entry.name), Some(record), &[]);
-        BackupFacts {
-            history,
-            revision: record.snapshot.revision,
-        }
+        (
+            BackupFacts {
+                history,
+                revision: record.snapshot.revision,
+            },
+            record.snapshot.total_keys,
+        )
     });
     let expected = ExpectedData {
         namespace_keys: cluster_namespace_keys().into(),
         backup,
     };
-    let own = probe_client_endpoint(own_member, &expected.namespace_keys).await;
+    let own = probe_client_endpoint(own_member, &expected).await;
     let has_quorum = matches!(&own, Ok((_, Some(cluster))) if !expected.is_lost_in(cluster));
     let from = restore_from(requested);
     if !has_quorum && !matches!(from, RestoreFrom::Backup(..)) {

@@ -207,6 +207,7 @@ impl World {
         Some(RunningCluster {
             history: data.history.clone(),
             revision: data.revision(),
+            contradicts_backup: false,
             endpoint: node.to_string(),
             members: members.collect(),
         })

@@ -49,6 +49,8 @@ pub enum MemberState {
 pub struct RunningCluster {
     pub history: History,
     pub revision: i64,
+    /// Whether it had other keys at the revision of the observing node's backup.
+    pub contradicts_backup: bool,
     /// The client URL that answered.
     pub endpoint: String,
     /// Sorted by ID.
@@ -146,6 +148,19 @@ pub struct Candidate {
     /// Whether the keys may not be those of the requested point in time.
     pub is_inexact: bool,
     pub warnings: Vec<String>,
+}
+
+impl RunningCluster {
+    /// Returns the revision to compare with the observing node's backup. A reset cluster can
+    /// overtake the backup, but none of its revisions are those of the backup.
+    #[must_use]
+    pub fn comparable_revision(&self) -> i64 {
+        if self.contradicts_backup {
+            0
+        } else {
+            self.revision
+        }
+    }
 }
 
 impl BackupFacts {

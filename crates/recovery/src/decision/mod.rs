@@ -19,7 +19,7 @@ mod rejoin;
 mod resume;
 mod types;
 
-pub use quorum::{Quorum, Standing};
+pub use quorum::{Quorum, Standing, is_reset};
 pub use ranking::{Choice, best_on_node};
 pub(crate) use rejoin::{endpoint_for, may_join};
 pub use types::{Decision, JoinTarget, Refusal, Request, Step};

@@ -58,10 +58,17 @@ impl<'f> Quorum<'f> {
     }
 }
 
+/// Returns whether the node's member runs a cluster that has lost the data.
+#[must_use]
+pub fn is_reset(nodes: &[NodeFacts], node: &NodeFacts) -> bool {
+    let mut all = Quorum::find_all(nodes).into_iter();
+    all.any(|quorum| quorum.standing == Standing::Reset && quorum.includes(node))
+}
+
 pub(super) fn revision_seen_by(node: &NodeFacts, cluster: &RunningCluster) -> Option<i64> {
     let seen = node.observations().map(|(_, seen)| seen);
     seen.filter(|seen| is_same(seen, cluster))
-        .map(|seen| seen.revision)
+        .map(RunningCluster::comparable_revision)
         .max()
 }
 

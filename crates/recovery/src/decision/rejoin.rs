@@ -58,7 +58,10 @@ pub(crate) fn endpoint_for(node: &NodeFacts, quorum: &Quorum<'_>) -> Result<Stri
 /// Returns whether the node's own facts allow it to join `cluster`, whose revision is newer than
 /// they are.
 pub(crate) fn may_join(node: &NodeFacts, cluster: &RunningCluster) -> bool {
-    let (nodes, revision) = (std::slice::from_ref(node), Some(cluster.revision));
+    let (nodes, revision) = (
+        std::slice::from_ref(node),
+        Some(cluster.comparable_revision()),
+    );
     standing(nodes, &cluster.history, |_| revision) == Standing::Current
         && !would_lose_data(nodes, node, cluster, revision)
 }

@@ -213,7 +213,7 @@ fn data_loss_advice(
             backup.revision
         )
     } else {
-        "The kube-system namespace on this node is not the one in its backups".into()
+        "The data in etcd on this node does not continue its backups".into()
     };
     let mut text = format!(
         "{evidence}, so the data directory was probably wiped and etcd started with an empty \

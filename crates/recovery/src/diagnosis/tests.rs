@@ -42,6 +42,7 @@ fn facts() -> DiagnosisInputs {
             revision: 100,
             finished_at: Timestamp::UNIX_EPOCH,
             history: History::default(),
+            keys: 1,
         }),
         in_other_cluster: Vec::new(),
         serves_older_data: false,

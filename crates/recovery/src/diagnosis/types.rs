@@ -3,6 +3,7 @@
 use crate::decision::facts::{
     BackupFacts, JournaledRestore, MemberData, MemberState, NodeFacts, PeerFacts, RunningCluster,
 };
+use crate::decision::is_reset;
 use crate::journal::plan::History;
 use crate::journal::rollback_action::RollbackAction;
 use crate::journal::{OperationStep, RecoveryOperation};
@@ -86,12 +87,8 @@ impl DiagnosisInputs {
 
     /// Returns whether this node's member has quorum, but without the data of the backup.
     pub(crate) fn is_reset(&self) -> bool {
-        match (&self.member, &self.backup) {
-            (LocalMemberState::Quorum { revision, .. }, Some(backup)) => {
-                (backup.to_facts()).shows_reset(&self.cluster.history, Some(*revision))
-            }
-            _ => false,
-        }
+        let nodes = [self.to_facts()];
+        is_reset(&nodes, &nodes[0])
     }
 }
 
@@ -229,6 +226,8 @@ pub struct BestLocalBackup {
     pub finished_at: Timestamp,
     #[serde(skip)]
     pub history: History,
+    #[serde(skip)]
+    pub keys: u64,
 }
 
 impl BestLocalBackup {

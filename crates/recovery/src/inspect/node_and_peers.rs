@@ -1,7 +1,7 @@
 //! Gathers the state of the node, its peers and its backups without changing anything.
 
 use crate::console::Console;
-use crate::data_history::{self, name_or_id};
+use crate::data_history::{self, ExpectedData, name_or_id};
 use crate::decision::facts::RunningCluster;
 use crate::diagnosis::{
     BestLocalBackup, DataDirState, DiagnosisInputs, LocalMemberState, ProbedPeer,
@@ -11,8 +11,8 @@ use crate::error::Result;
 use crate::inspect::cluster_identity;
 use crate::local_node::LocalNode;
 use crate::peer_probe::{
-    ExpectedData, PeerAddresses, PeerEndpoint, PeerUrlsByName, client_endpoints,
-    discover_client_urls, peer_urls_by_name, peers_from_urls, probe_peer,
+    PeerAddresses, PeerEndpoint, PeerUrlsByName, client_endpoints, discover_client_urls,
+    peer_urls_by_name, peers_from_urls, probe_peer,
 };
 use crate::restore_request::RestoreFrom;
 use etcd_client::{MemberClient, MemberError};
@@ -52,14 +52,18 @@ pub(crate) async fn survey(node: &LocalNode) -> NodeSurvey {
     survey_with(node, &[]).await
 }
 
+pub(crate) fn expected_data(node: &LocalNode, backup: Option<&BestLocalBackup>) -> ExpectedData {
+    ExpectedData {
+        namespace_keys: cluster_identity::namespace_keys(node),
+        backup: backup.map(|backup| (backup.to_facts(), backup.keys)),
+    }
+}
+
 /// Surveys the node, and also probes `members`, which come from a backup.
 pub(crate) async fn survey_with(node: &LocalNode, members: &[StoredMember]) -> NodeSurvey {
     // A backup that is read later could be ahead of a healthy member's revision.
     let backup = best_backup(node);
-    let expected = ExpectedData {
-        namespace_keys: cluster_identity::namespace_keys(node),
-        backup: backup.as_ref().map(|(best, _)| best.to_facts()),
-    };
+    let expected = expected_data(node, backup.as_ref().map(|(best, _)| best));
     let (member, cluster, live_cluster_id) = probe_own_member(node, &expected).await;
     let (disk, old) = inspect_data_dir(node);
     // A corrupt WAL or a starting etcd must not hide the other members.
@@ -237,14 +241,22 @@ async fn probe_own_member(
         },
         (Err(error), _) => silent(error),
     };
-    let (revision, keys) = match state {
-        LocalMemberState::Quorum { revision, .. } | LocalMemberState::NoQuorum { revision } => {
-            (revision, expected.namespace_keys.as_slice())
+    let (revision, expected) = match state {
+        LocalMemberState::Quorum { revision, .. } => (revision, expected.clone()),
+        // Counting keys needs quorum.
+        LocalMemberState::NoQuorum { revision } => (
+            revision,
+            ExpectedData {
+                backup: None,
+                ..expected.clone()
+            },
+        ),
+        LocalMemberState::Unknown { .. } | LocalMemberState::Silent { .. } => {
+            (0, ExpectedData::default())
         }
-        LocalMemberState::Unknown { .. } | LocalMemberState::Silent { .. } => (0, [].as_slice()),
     };
     let found = (cluster_id.unwrap_or_default(), revision);
-    let cluster = data_history::of_running(&member, found, keys).await;
+    let cluster = data_history::of_running(&member, found, &expected).await;
     (state, cluster, cluster_id)
 }
 
@@ -323,6 +335,7 @@ pub(crate) fn best_backup(node: &LocalNode) -> Option<(BestLocalBackup, PeerUrls
         name: entry.name.clone(),
         revision: record.snapshot.revision,
         finished_at: record.finished_at,
+        keys: record.snapshot.total_keys,
         history: cluster_identity::backup_history(node, &path, Some(record)),
     };
     Some((facts, peer_urls_by_name(record)))

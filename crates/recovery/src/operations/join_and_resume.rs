@@ -7,8 +7,7 @@ use crate::decision::facts::RunningCluster;
 use crate::decision::may_join;
 use crate::diagnosis::LocalMemberState;
 use crate::error::{Result, bail, problem};
-use crate::inspect::cluster_identity::namespace_keys;
-use crate::inspect::node_and_peers::{NodeSurvey, survey};
+use crate::inspect::node_and_peers::{NodeSurvey, best_backup, expected_data, survey};
 use crate::inspect::node_facts::survey_fully;
 use crate::journal::plan::History;
 use crate::journal::{Journal, OperationStep, RecoveryOperation};
@@ -117,7 +116,8 @@ pub(crate) async fn cluster_at(node: &LocalNode, endpoint: &str) -> Result<Runni
         bail!("cannot join: the member at {endpoint} has no quorum; no changes were made");
     };
     let found = (member.status().await?.cluster_id, revision);
-    Ok(data_history::of_running(&member, found, &namespace_keys(node)).await)
+    let expected = expected_data(node, best_backup(node).as_ref().map(|(best, _)| best));
+    Ok(data_history::of_running(&member, found, &expected).await)
 }
 
 /// A first member that was wiped has quorum and its former cluster ID, but none of the data.

@@ -42,7 +42,7 @@ pub(super) fn print(report: &Report, request: &Request, hosts: &Hosts) -> bool {
         ]),
         Outcome::Refused(refusal) => {
             output::print(&(node_table(&report.nodes) + "\n"));
-            let explanation = explain(refusal, &report.nodes);
+            let explanation = explain(refusal, &report.nodes, &request.selection);
             let lines: Vec<_> = explanation
                 .lines
                 .iter()
@@ -89,6 +89,9 @@ fn print_healthy(report: &Report) {
     match &report.confirmed {
         Some(Proposal::Resume(plan)) if report.has_changed => {
             print_lines([format!("Restored to {}. {healthy}", recovery_point(plan))]);
+            if plan.running.is_some() {
+                print_lines(["To undo this, see docs/runbooks/roll-back.md#undo-a-rollback"]);
+            }
             let gone = plan
                 .without
                 .iter()

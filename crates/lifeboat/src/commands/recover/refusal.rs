@@ -1,9 +1,10 @@
 //! Explains why `recover` cannot go on, and what to do instead.
 
-use super::terminal::{is_reset, recovery_point};
-use recovery::decision::Refusal;
+use super::terminal::recovery_point;
 use recovery::decision::facts::NodeFacts;
+use recovery::decision::{Refusal, is_reset};
 use recovery::instructions::cluster_restore::{COMMAND, fence_command};
+use recovery::journal::plan::Selection;
 use text::shell::ShellCommand;
 
 pub(super) struct Explanation {
@@ -16,8 +17,12 @@ fn from_flag(node: &str) -> ShellCommand {
     ShellCommand::fragment().option("--from", node)
 }
 
-pub(super) fn explain(refusal: &Refusal, nodes: &[NodeFacts]) -> Explanation {
-    let mut lines = vec![summary(refusal)];
+pub(super) fn explain(
+    refusal: &Refusal,
+    nodes: &[NodeFacts],
+    selection: &Selection,
+) -> Explanation {
+    let mut lines = vec![summary(refusal, selection)];
     for node in nodes {
         let detail = match refusal {
             Refusal::DataIntact(_) | Refusal::RestoredClusterDown(_) => node.etcd_error.as_ref(),
@@ -44,12 +49,11 @@ pub(super) fn explain(refusal: &Refusal, nodes: &[NodeFacts]) -> Explanation {
                 | Refusal::Disputed { .. }
                 | Refusal::Unfinished(_)
                 | Refusal::RollbackInProgress(_)
-                | Refusal::NothingToRestore
         );
     Explanation { lines, needs_node }
 }
 
-fn summary(refusal: &Refusal) -> String {
+fn summary(refusal: &Refusal, selection: &Selection) -> String {
     match refusal {
         Refusal::Duplicate(node) => {
             format!("two of the hosts are both member {node}. List each node once")
@@ -168,6 +172,9 @@ fn summary(refusal: &Refusal) -> String {
              rolled back. Choose a point in time with --at, or accept that data with `{}`",
             from_flag(node)
         ),
+        Refusal::NothingToRestore if selection.is_specific() => {
+            "cannot restore the requested data. Check the time, backup name and --backup-dir".into()
+        }
         Refusal::NothingToRestore => "no node has the data to restore. If you have off-site \
              backups, see docs/runbooks/restore-offsite.md"
             .into(),

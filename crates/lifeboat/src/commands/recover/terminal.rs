@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use recovery::coordinator::protocol::ClusterContents;
 use recovery::coordinator::{Activity, Administrator, Proposal};
 use recovery::decision::facts::{MemberState, NodeFacts, OtherBackup};
-use recovery::decision::{Quorum, Standing, Step, best_on_node};
+use recovery::decision::{Step, best_on_node, is_reset};
 use recovery::journal::plan::RecoveryPlan;
 use restore::format_utc_and_local;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,9 +32,12 @@ pub(super) fn print_lines(lines: impl IntoIterator<Item = impl AsRef<str>>) {
 impl Administrator for Terminal {
     fn propose(&mut self, nodes: &[NodeFacts], proposal: &Proposal, warnings: &[String]) {
         output::print(&(node_table(nodes) + "\n"));
+        let pauses = self.release != Some(true);
         let (mut lines, planned) = match proposal {
-            Proposal::Restore(plan) => (restore_lines(nodes, plan), plan.warnings.as_slice()),
-            Proposal::Resume(plan) => (resume_lines(nodes, plan), plan.warnings.as_slice()),
+            Proposal::Restore(plan) => {
+                (restore_lines(nodes, plan, pauses), plan.warnings.as_slice())
+            }
+            Proposal::Resume(plan) => (resume_lines(nodes, plan, pauses), plan.warnings.as_slice()),
             Proposal::Rejoin(members) => (rejoin_lines(nodes, members), [].as_slice()),
         };
         let warnings: BTreeSet<_> = planned.iter().chain(warnings).collect();
@@ -52,7 +55,7 @@ impl Administrator for Terminal {
                 ("the name of the node to restore", plan.node.as_str())
             }
             Proposal::Rejoin(members) => (
-                "the name of the first node to rejoin",
+                "the name of a node in the plan",
                 members.first().map_or("", String::as_str),
             ),
         };
@@ -66,30 +69,34 @@ impl Administrator for Terminal {
             );
             return false;
         }
-        let message = "Once confirmed, the recovery can be resumed by repeating this command.";
+        let message = "The control plane on each node in the plan will be restarted.";
         let confirmed = self
             .confirmation
             .confirm_word(label, &one_line(word), message);
-        confirmed
-            .inspect_err(|error| output::error(&with_causes(error)))
-            .is_ok()
+        match &confirmed {
+            Ok(()) => output::note("If this command is interrupted, run it again to resume."),
+            Err(error) => output::error(&with_causes(error)),
+        }
+        confirmed.is_ok()
     }
 
     fn release(&mut self, node: &str, contents: &ClusterContents) -> bool {
         let is_complete = contents.nodes.len() as u64 == contents.node_count;
-        print_lines([
-            String::new(),
-            format!(
-                "{node} is serving {} and {}: {}{}.",
-                counted(contents.pod_count, "pod"),
-                counted(contents.node_count, "node"),
-                contents.nodes.join(", "),
-                if is_complete { "" } else { " and others" }
-            ),
-            "The controllers are paused, but kubelets and operators are already running.".into(),
-            "Power off any node that is missing from the cluster; its pods may still use volumes."
-                .into(),
-        ]);
+        let serving = format!(
+            "{node} is serving {} and {}: {}{}.",
+            counted(contents.pod_count, "pod"),
+            counted(contents.node_count, "node"),
+            contents.nodes.join(", "),
+            if is_complete { "" } else { " and others" }
+        );
+        let missing =
+            "Power off any node that is missing from the cluster; its pods may still use volumes.";
+        if self.release == Some(true) {
+            print_lines([&serving, missing]);
+            return true;
+        }
+        let paused = "The controllers are paused, but kubelets and operators are already running.";
+        print_lines(["", &serving, paused, missing]);
         let ask = || ask_yes_or_no("Start the controllers and rejoin the other nodes?");
         self.release.unwrap_or_else(ask)
     }
@@ -120,12 +127,6 @@ impl Administrator for Terminal {
     fn wait(&mut self) {
         std::thread::sleep(Duration::from_secs(1));
     }
-}
-
-/// Returns whether the node's member runs a cluster that has lost the data.
-pub(super) fn is_reset(nodes: &[NodeFacts], node: &NodeFacts) -> bool {
-    let mut all = Quorum::find_all(nodes).into_iter();
-    all.any(|quorum| quorum.standing == Standing::Reset && quorum.includes(node))
 }
 
 pub(super) fn node_table(nodes: &[NodeFacts]) -> String {
@@ -193,7 +194,7 @@ pub(super) fn recovery_point(plan: &RecoveryPlan) -> String {
     }
 }
 
-fn restore_lines(nodes: &[NodeFacts], plan: &RecoveryPlan) -> Vec<String> {
+fn restore_lines(nodes: &[NodeFacts], plan: &RecoveryPlan, pauses: bool) -> Vec<String> {
     let others = plan.members.iter().filter(|name| **name != plan.node);
     let others: Vec<_> = others.map(String::as_str).collect();
     let can_pause = (nodes.iter()).any(|node| node.name == plan.node && node.has_controllers);
@@ -202,7 +203,7 @@ fn restore_lines(nodes: &[NodeFacts], plan: &RecoveryPlan) -> Vec<String> {
         plan.members.join(", "),
         plan.node,
         plan.label,
-        if can_pause { ", pause" } else { "" },
+        if can_pause && pauses { ", pause" } else { "" },
         if others.is_empty() { "" } else { ", rejoin " },
         others.join(", ")
     )];
@@ -216,11 +217,26 @@ fn restore_lines(nodes: &[NodeFacts], plan: &RecoveryPlan) -> Vec<String> {
             ""
         }
     ));
+    let is_other = plan
+        .running
+        .as_ref()
+        .is_some_and(|id| *id != plan.history.cluster_id);
+    if is_other
+        || nodes
+            .iter()
+            .any(|node| node.has_later_restore(&plan.history, plan.revision))
+    {
+        lines.push(
+            "Warning: this data is not from the latest cluster history. You also lose every change \
+             that only the latest history has, even if it was made before that time."
+                .into(),
+        );
+    }
     let running = nodes.iter().filter_map(NodeFacts::cluster);
     let running = running.filter(|one| Some(&one.history.cluster_id) == plan.running.as_ref());
     if let Some(revision) = running.map(|cluster| cluster.revision).max() {
         lines.push(format!(
-            "The cluster is working, at revision {revision}. Its control plane will be stopped."
+            "The cluster has quorum, at revision {revision}. Its control plane will be stopped."
         ));
     }
     if plan.is_repeat {
@@ -280,16 +296,16 @@ fn passed_over(nodes: &[NodeFacts], plan: &RecoveryPlan) -> Vec<String> {
     lines
 }
 
-fn resume_lines(nodes: &[NodeFacts], plan: &RecoveryPlan) -> Vec<String> {
+fn resume_lines(nodes: &[NodeFacts], plan: &RecoveryPlan, pauses: bool) -> Vec<String> {
     let mut source = nodes.iter().filter(|node| node.name == plan.node);
     if source.any(|node| node.operation.as_ref().is_some_and(|one| one.has_served())) {
         return vec![format!(
-            "Plan: finish the interrupted recovery. {} has already been restored to {}.",
+            "Plan: finish the earlier recovery. {} has already been restored to {}.",
             plan.node,
             recovery_point(plan)
         )];
     }
-    let mut lines = restore_lines(nodes, plan);
+    let mut lines = restore_lines(nodes, plan, pauses);
     lines.insert(
         0,
         "An earlier recovery was interrupted, and will be resumed.".into(),
@@ -298,10 +314,24 @@ fn resume_lines(nodes: &[NodeFacts], plan: &RecoveryPlan) -> Vec<String> {
 }
 
 fn rejoin_lines(nodes: &[NodeFacts], members: &[String]) -> Vec<String> {
+    let (mut serving, mut failed) = (Vec::new(), Vec::new());
+    for node in nodes.iter().filter(|node| members.contains(&node.name)) {
+        let is_serving = node.cluster().is_some() && !is_reset(nodes, node);
+        (if is_serving {
+            &mut serving
+        } else {
+            &mut failed
+        })
+        .push(node.name.as_str());
+    }
+    let actions = [("finish the operation on", serving), ("rejoin", failed)];
+    let actions = actions.iter().filter(|(_, names)| !names.is_empty());
+    let actions: Vec<_> = actions
+        .map(|(action, names)| format!("{action} {}", names.join(", ")))
+        .collect();
     let mut lines = vec![format!(
-        "Plan: rejoin {} to the cluster, which has quorum. The cluster loses no data, and the \
-         existing data is kept on each node.",
-        members.join(", ")
+        "Plan: {}. The cluster has quorum and loses no data. The existing data is kept on each node.",
+        actions.join(", and ")
     )];
     for node in nodes.iter().filter(|node| members.contains(&node.name)) {
         if is_reset(nodes, node) {

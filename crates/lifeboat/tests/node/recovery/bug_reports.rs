@@ -390,3 +390,20 @@ fn the_plan_warns_that_v2_keys_are_lost() {
     machine.ok("ETCDCTL_API=2 etcdctl set /old value");
     assert_eq!(warnings(), [true; 2]);
 }
+
+#[test]
+fn a_reset_etcd_that_has_overtaken_the_backup_is_not_healthy() {
+    let Some((machine, _)) = backed_up("") else {
+        return;
+    };
+    let revision = machine.diagnosis()["backup"]["revision"].as_i64().unwrap();
+    machine.kill("etcd");
+    machine.ok("rm -r /var/lib/etcd/member");
+    machine.start_etcd();
+    while machine.client().put(b"heartbeat", b"") <= revision {}
+    assert_eq!(machine.diagnosis()["situation"], "data-lost");
+    assert_eq!(machine.run("etcd-lifeboat recover local").0, Some(1));
+    machine.ok("etcd-lifeboat recover local --yes");
+    assert!(!machine.state().contains_key(b"heartbeat".as_slice()));
+    assert_eq!(machine.diagnosis()["situation"], "healthy");
+}
