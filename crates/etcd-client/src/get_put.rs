@@ -19,18 +19,23 @@ pub struct CurrentKeyValue {
 }
 
 impl MemberClient {
+    async fn read_range(
+        &self,
+        range: api::RangeRequest,
+    ) -> Result<api::RangeResponse, MemberError> {
+        let client = KvClient::new(self.channel.clone());
+        let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
+        let pending = client.range(self.request(range, REQUEST_TIMEOUT));
+        self.call("a read request", REQUEST_TIMEOUT, pending).await
+    }
+
     /// Performs a linearizable read. Returns `None` if the key does not exist.
     pub async fn get(&self, key: &[u8]) -> Result<Option<CurrentKeyValue>, MemberError> {
         let range = api::RangeRequest {
             key: key.into(),
             ..api::RangeRequest::default()
         };
-        let client = KvClient::new(self.channel.clone());
-        let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
-        let pending = client.range(self.request(range, REQUEST_TIMEOUT));
-        let response = self
-            .call("a read request", REQUEST_TIMEOUT, pending)
-            .await?;
+        let response = self.read_range(range).await?;
         let decoded = response
             .kvs
             .first()
@@ -55,12 +60,7 @@ impl MemberClient {
             count_only: true,
             ..api::RangeRequest::default()
         };
-        let mut client = KvClient::new(self.channel.clone());
-        let pending = client.range(self.request(range, REQUEST_TIMEOUT));
-        let response = self
-            .call("a read request", REQUEST_TIMEOUT, pending)
-            .await?;
-        Ok(response.count.unsigned_abs())
+        Ok(self.read_range(range).await?.count.unsigned_abs())
     }
 
     /// Returns the first `limit` names below `dir` and a slash, and how many there are in all.
@@ -75,12 +75,7 @@ impl MemberClient {
             limit,
             ..api::RangeRequest::default()
         };
-        let client = KvClient::new(self.channel.clone());
-        let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
-        let pending = client.range(self.request(range, REQUEST_TIMEOUT));
-        let response = self
-            .call("a read request", REQUEST_TIMEOUT, pending)
-            .await?;
+        let response = self.read_range(range).await?;
         let names = response.kvs.iter().filter_map(|encoded| {
             let record = api::KeyValue::decode(encoded.as_slice()).ok()?;
             Some(String::from_utf8_lossy(record.key.get(dir.len() + 1..)?).into_owned())

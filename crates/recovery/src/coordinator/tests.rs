@@ -335,11 +335,7 @@ impl World {
                 || self.nodes[index].link == Link::EtcdCut
         );
         let mut data = self.serving(endpoint).unwrap().clone();
-        let has_evidence = self.has_original_data();
-        assert!(
-            data.is_original() || !has_evidence,
-            "joined an empty cluster"
-        );
+        assert!(data.is_original(), "joined an empty cluster");
         data.members.push(index);
         data.members.sort_unstable();
         data.members.dedup();

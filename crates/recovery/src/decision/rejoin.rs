@@ -118,6 +118,12 @@ pub(super) fn decide(nodes: &[NodeFacts], quorum: &Quorum<'_>) -> Result<Decisio
         }
         endpoint_for(node, quorum)?;
     }
+    let has_evidence = nodes.iter().any(|node| node.backup.is_some())
+        || is_restored(nodes, &quorum.cluster.history);
+    let mut strangers = with(failed).filter(|node| !members().any(|member| is_on(member, node)));
+    if let Some(node) = strangers.next().filter(|_| !has_evidence) {
+        return Err(Refusal::Unverifiable(node.name.clone()));
+    }
     let blocked = names(failed);
     if !down.is_empty() && (needs.is_empty() || !blocked.is_empty()) {
         return Err(Refusal::MembersDown { down, blocked });

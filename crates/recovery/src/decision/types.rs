@@ -101,6 +101,9 @@ pub enum Refusal {
         down: Vec<String>,
         blocked: Vec<String>,
     },
+    /// The running cluster does not know this node, and there is no backup to show that it has the
+    /// data. It may be a wiped first member.
+    Unverifiable(String),
     /// Too few other members report quorum for these nodes to be stopped.
     NeededForQuorum(Vec<String>),
     NotRunning {

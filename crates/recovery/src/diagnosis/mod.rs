@@ -62,7 +62,10 @@ pub fn advise(inputs: &DiagnosisInputs) -> RecoveryAdvice {
         Decision::Healthy
         | Decision::Rejoin { .. }
         | Decision::Refuse(
-            Refusal::MembersDown { .. } | Refusal::Partitioned(_) | Refusal::NeededForQuorum(_),
+            Refusal::MembersDown { .. }
+            | Refusal::Partitioned(_)
+            | Refusal::NeededForQuorum(_)
+            | Refusal::Unverifiable(_),
         ) => true,
         // The rest of the decision needs the facts of the other nodes.
         _ => false,
@@ -144,12 +147,16 @@ fn disputed_advice(running: &[String]) -> RecoveryAdvice {
 }
 
 fn member_loss_advice(inputs: &DiagnosisInputs) -> RecoveryAdvice {
-    let text = format!(
+    let mut text = format!(
         "The cluster has quorum (reported by {}), but the etcd member on this node is unhealthy. \
          Do not restore a backup: doing so would create a second cluster. Repair etcd on this \
          node, or use --join to rejoin the cluster and resync from the other members.",
         peer_names_in_state(inputs, PeerState::Quorum).join(", ")
     );
+    if inputs.backup.is_none() {
+        text += " This node has no backup to compare that cluster with, so first check that it \
+                 has your data.";
+    }
     RecoveryAdvice::new(DiagnosedSituation::MemberLost, text, vec![join_command()])
 }
 

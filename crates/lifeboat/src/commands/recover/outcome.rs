@@ -112,7 +112,12 @@ fn print_healthy(report: &Report) {
         _ if report.has_changed => print_lines([healthy]),
         _ => {
             output::print(&(node_table(&report.nodes) + "\n"));
-            print_lines(["etcd is healthy, so no restore is needed. No changes were made."]);
+            print_lines([if report.nodes.iter().any(|node| node.backup.is_some()) {
+                "etcd is healthy, so no restore is needed. No changes were made."
+            } else {
+                "etcd is healthy, but no node has a backup to show that it still has your data. \
+                 If your backups are elsewhere, pass --backup-dir. No changes were made."
+            }]);
         }
     }
 }

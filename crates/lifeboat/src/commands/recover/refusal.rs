@@ -47,6 +47,7 @@ pub(super) fn explain(
             Refusal::CorruptAlarm(_)
                 | Refusal::TwoClusters(_)
                 | Refusal::Disputed { .. }
+                | Refusal::Unverifiable(_)
                 | Refusal::Unfinished(_)
                 | Refusal::RollbackInProgress(_)
         );
@@ -75,6 +76,11 @@ fn summary(refusal: &Refusal, selection: &Selection) -> String {
         Refusal::NoSpaceAlarm => "etcd has quorum, but rejects writes because of a NOSPACE alarm. \
              No restore is needed; see docs/runbooks/quota-exceeded.md"
             .into(),
+        Refusal::Unverifiable(node) => format!(
+            "the running cluster does not know {node}, and may have restarted with an empty \
+             database. No node has a backup to check that; if your backups are elsewhere, pass \
+             --backup-dir. If the cluster has your data, run `{COMMAND} --join` on {node}"
+        ),
         Refusal::NeededForQuorum(nodes) => format!(
             "the cluster has quorum, but could lose it if these nodes were stopped: {}. Check \
              their etcd logs, and repeat this command once one of them responds",
