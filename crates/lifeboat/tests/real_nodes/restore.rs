@@ -378,7 +378,8 @@ fn cluster_recovers_from_one_backup_and_its_nodes_rejoin() {
     run_runbook_block(&nodes, "node1", "plan");
     audit(&nodes, "node1");
     let said = run_runbook_block(&nodes, "node1", "restore");
-    assert!(said.contains("wrote the full list of changes"), "{said}");
+    // The previous data is that of the empty cluster, so its differences are not losses.
+    assert!(!said.contains("wrote the full list of changes"), "{said}");
     nodes.step("node1 serves the backup");
     assert!(config_map(&nodes, "before-the-backup") && !config_map(&nodes, "after-the-backup"));
     create_config_map(&nodes, "after-the-restore");
